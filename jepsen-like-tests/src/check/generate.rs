@@ -1,4 +1,5 @@
-//! Random histories that are right by construction, and random ones that need not be.
+//! Generates random histories for the tests of the checkers. Some are valid by construction, and the others
+//! may be invalid.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -1,6 +1,10 @@
-//! Judges of a history: each takes what was seen and says whether a promise was broken.
+//! The checkers. Each takes the history of a run, and decides whether the cluster violated one of its
+//! guarantees.
 //!
-//! Collect the evidence once, then ask one checker or all of them:
+//! A history records every call of the clients, with its times and its outcome. A call is *acknowledged* if
+//! it returned success. Its outcome is *unknown* if it may or may not have taken effect, as after a timeout.
+//!
+//! Collect the [`Evidence`] once, and then run one checker or all of them:
 //!
 //! ```
 //! use kelson_jepsen::check::{self, Evidence, Limits};
@@ -12,8 +16,9 @@
 //! assert!(reports.iter().any(|report| report.checker == "order"));
 //! ```
 //!
-//! A [`Verdict::Fail`] names the operations in words. [`Verdict::Invalid`] (nothing to judge by, or undecided) counts
-//! as a failure of the run. `cargo xtask recheck DIR` repeats the verdicts on a saved episode.
+//! A [`Verdict::Fail`] describes the calls that show the violation. [`Verdict::Invalid`] means that the
+//! checker lacked evidence or could not decide, and it fails the run too. `cargo xtask recheck DIR` runs the
+//! checkers again on a saved episode.
 
 pub mod availability;
 pub mod convergence;

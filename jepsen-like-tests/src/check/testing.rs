@@ -1,6 +1,8 @@
-//! Hand-written histories: a script whose right answers come from the model, and ways to spoil them.
+//! Builds scripted histories for the tests of the checkers.
 //!
-//! Times are written in milliseconds. Calls are written in the order in which they take effect.
+//! A test lists its calls in the order in which they take effect, with times in milliseconds. The reference
+//! model supplies the correct responses. The test can then corrupt the history, to show that a checker
+//! detects it.
 
 use crate::check::{Evidence, Verdict};
 use crate::history::{

@@ -1,4 +1,5 @@
-//! [`Condition`]: what is wrong with a cluster at one moment, and whose clients must be served in spite of it.
+//! [`Condition`]: the faults of a cluster at one moment, and the members that must serve clients despite
+//! those faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,13 @@
 //! Availability checker: a connected quorum keeps serving during a fault, whatever is wrong with the other members.
 //!
-//! In each period of [`BOUND`] throughout which a quorum of voters has healthy disks and links to each other, each of
-//! those members must serve a put, a linearizable read and a lease renewal. A lease that is renewed on time through one
-//! of them must not expire, and time in which no one has a quorum does not count against it. The checker assumes that
-//! every member receives such calls all the time.
+//! Take any period of [`BOUND`] in which a quorum of voters has healthy disks and healthy links to each
+//! other. In that period, each of those members must serve a put, a linearizable read and a lease renewal. A
+//! lease that is renewed on time through one of them must not expire. Time without any quorum does not count
+//! against the lease. The checker assumes that every member receives such calls all the time.
 //!
-//! A slow disk is not a dead one. The run is checked once with all slow disks counted as bad, and again for each duration
-//! of an fsync, with the disks up to that duration counted as healthy and the period extended by [`slow_allowance`].
+//! Members with slow disks must still serve, but may take longer. So the run is first checked with all slow
+//! disks counted as failed. It is then checked again for each fsync duration that occurs. Disks up to that
+//! duration count as healthy, and [`slow_allowance`] extends the period.
 //!
 //! There are two limits, as in etcd:
 //!

@@ -1,4 +1,5 @@
-//! Runs of 60 s with a fault from second 10 on, in which chosen calls fail.
+//! Tests the availability checker on runs of 60 s. A fault begins at second 10, and each test chooses which
+//! calls fail.
 
 use super::*;
 use crate::check::testing::{get, header, keep_alive, put, revoke};

@@ -1,7 +1,8 @@
 //! Convergence checker: once the load has stopped, all members hold the same replicated state.
 //!
-//! Compares what each member says of itself ([`MemberSummary`]), field by field, among the members that say it. Log
-//! entries are compared where two members still hold the same index. The recorder leaves out members that were removed.
+//! Each member reports a [`MemberSummary`] at the end of a run. The checker compares each field among the
+//! members that report that field. It compares a log entry wherever two members still hold its index. Removed
+//! members have no summary.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Members that differ in one thing each.
+//! Tests the convergence checker on members whose summaries differ in one field at a time.
 
 use super::check;
 use crate::check::testing::*;

@@ -1,7 +1,11 @@
 //! Coverage checker: fails a campaign that exercised too few faults, elections, snapshots and rare paths.
 //!
-//! Each run makes a [`Tally`]: what its history shows by itself, plus what only the harness knows (snapshot installs, torn
-//! tails, `reached!` marks). A campaign adds them up and holds the sum against a [`Demand`].
+//! A campaign is a series of runs. The other checkers also pass when no fault took effect, so their verdicts
+//! mean little without this one.
+//!
+//! Each run produces a [`Tally`]. Some counts come from the history. The harness adds those that clients
+//! cannot observe: installed snapshots, torn WAL tails and coverage points. The sum over all runs must reach
+//! the minimums in a [`Demand`].
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Campaigns that tried too little of one thing each.
+//! Tests the coverage checker on campaigns that miss one minimum at a time.
 
 use super::{Demand, Tally, check};
 use crate::check::testing::*;

@@ -1,4 +1,7 @@
-//! Who came before whom, and whether anyone came before themselves.
+//! The dependency graph of the calls, and the search for a cycle in it.
+//!
+//! An edge from A to B means that A must precede B in any serial order. A cycle therefore proves that no such
+//! order exists.
 
 use std::collections::{HashMap, VecDeque};
 

@@ -1,12 +1,20 @@
 //! Strict serializability checker for list appends across keys: no dependency cycle, and no lost or
 //! duplicated element.
 //!
-//! A list is a key whose name begins with [`PREFIX`]; its value is its elements with [`SEPARATOR`] between them. An
-//! append writes the whole list with one new element at its end; elements are unique for their key. What was read then
-//! tells the order of versions of each key, and from that: who wrote before whom (ww), who read what whom wrote (wr), who
-//! read before whom wrote (rw). Together with real time (rt) these edges must not form a cycle.
+//! A list is a key that begins with [`PREFIX`]. Its value holds the elements, joined by [`SEPARATOR`]. An
+//! append writes the whole list with one new element at the end. Elements are unique within a list, so each
+//! read reveals the order of all earlier appends to that list. The checker derives four kinds of edges from
+//! call A to call B:
 //!
-//! Serializable and historical reads stand outside of time and are left out, but must show prefixes, too.
+//! | edge | meaning |
+//! |---|---|
+//! | ww | B overwrote the version that A wrote. |
+//! | wr | B read the version that A wrote. |
+//! | rw | B overwrote the version that A read. |
+//! | rt | A returned before B began, in real time. |
+//!
+//! These edges must not form a cycle. Serializable reads and reads of a past revision may be stale, so they
+//! add no edges. They must still return a prefix of the list.
 
 mod graph;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Lists that lose, double and reorder elements, and cycles of every kind of edge.
+//! Tests the cycle checker on lost, duplicated and reordered elements, and on cycles with every kind of edge.
 
 use super::{check, encode};
 use crate::check::testing::*;

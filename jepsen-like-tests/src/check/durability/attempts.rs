@@ -1,4 +1,4 @@
-//! What clients tried to change, and what they were told had changed.
+//! Collects the writes that clients attempted, and the writes that were acknowledged to them.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;

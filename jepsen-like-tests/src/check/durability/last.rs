@@ -1,4 +1,4 @@
-//! The final reads: what the store is in the end.
+//! Checks the final reads, which show the contents of the store at the end of a run.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,14 @@
 //! Durability checker: after all members restart, every acknowledged write is present, nothing is present
 //! that no client attempted, and revisions have no gaps.
 //!
-//! After [`Phase::Final`] the recorder reads all keys and watches all keys from the beginning (or from where history
-//! begins after a compaction). That final history is held against what clients attempted, without the model and without
-//! `order`: acknowledged is a subset of final, final is a subset of attempted, versions and revisions are consecutive.
+//! After [`Phase::Final`], a client reads all keys, and watches all keys from the oldest revision that is not
+//! compacted. The events of that watch are the final history. The checker requires that:
+//!
+//! 1. Every acknowledged write of those revisions is in the final history.
+//! 2. Some client attempted every write in the final history.
+//! 3. The revisions, and the versions of each key, are consecutive.
+//!
+//! This checker uses neither the reference model nor `order`, so a bug in those cannot hide a lost write.
 
 mod attempts;
 mod last;

@@ -1,4 +1,4 @@
-//! Stores that lose, invent, renumber and rewrite.
+//! Tests the durability checker on writes that were lost, invented, renumbered or altered.
 
 use super::check;
 use crate::check::Verdict;

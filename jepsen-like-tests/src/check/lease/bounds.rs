@@ -1,4 +1,5 @@
-//! When a lease must have ended: leaders and faults that gave it more time.
+//! Computes the latest time at which a lease may expire. Each leader change and each fault since the last
+//! renewal extends that time.
 
 use crate::check::{Evidence, Limits};
 use crate::history::Record;

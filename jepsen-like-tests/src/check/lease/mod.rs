@@ -1,13 +1,15 @@
-//! Lease checker: a lease never expires early, expires within a bound, and takes all its keys with it. Times
-//! are intervals on the clients' clock.
+//! Lease checker: a lease never expires early, expires within a bound, and takes all its keys with it.
 //!
-//! A good answer (a grant, a keepalive with a TTL) that was asked for at `call` and came at `ret` proves that the lease
-//! lives at least until `call` + TTL and, without others, ends at most some seconds after `ret` + TTL. The end of a
-//! lease is a revision in the timeline, which happened between two moments that `order` knows. That all keys go in one
-//! revision is also `order`'s to see: it takes nothing less for the end of a lease.
+//! All times are on the clients' clock. Suppose that a successful grant or renewal was sent at `call` and
+//! returned at `ret`. The lease must then last until `call` + TTL. Without another renewal, it must expire by
+//! `ret` + TTL + [`Limits::lease_late`].
 //!
-//! A change of leader gives leases their full time again; so does, here, anything else that may have kept the leader
-//! from counting: a fault in the meantime. Leases that only unknown calls granted are not judged.
+//! An expiry is a revision in the timeline that `order` builds, which gives the earliest and the latest time
+//! of each revision. `order` also checks that this one revision deletes all keys of the lease.
+//!
+//! A new leader may restart the TTL of every lease. The checker allows the same extension after any fault,
+//! because the fault may have stopped the leader's timer. It skips a lease if no grant of that lease was
+//! acknowledged.
 
 mod bounds;
 #[cfg(test)]

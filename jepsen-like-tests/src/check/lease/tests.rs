@@ -1,4 +1,5 @@
-//! Leases that end early, late, never, or are not what an answer says.
+//! Tests the lease checker on leases that expire early, late or never, and on responses that misreport a
+//! lease.
 
 use crate::check::testing::*;
 use crate::check::{Evidence, Limits, Verdict, order};

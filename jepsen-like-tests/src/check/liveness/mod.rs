@@ -1,8 +1,11 @@
-//! Liveness checker: bounds the longest time without an acknowledged write by [`Limits`].
+//! Liveness checker: bounds the longest time without an acknowledged write.
 //!
-//! After the start of a fault that leaves a majority, after the end of every fault, and in phases without faults, some
-//! write must be acknowledged within its limit, if any was asked for in time. Where faults overlap or follow closely,
-//! the later one counts. That streams are not stuck is the watch checker's to see.
+//! [`Limits`] has one bound for each of three situations: after the start of a fault that leaves a majority,
+//! after the end of any fault, and while there is no fault. Some write must be acknowledged within the bound,
+//! provided that a client sent one in time. If faults overlap or follow each other closely, the bound of the
+//! later fault applies.
+//!
+//! The watch checker detects stalled watch streams.
 
 #[cfg(test)]
 mod tests;

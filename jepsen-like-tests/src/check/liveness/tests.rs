@@ -1,4 +1,4 @@
-//! Clusters that stand still, and clusters that may.
+//! Tests the liveness checker on write stalls that are violations, and on stalls that are allowed.
 
 use super::check;
 use crate::check::testing::*;

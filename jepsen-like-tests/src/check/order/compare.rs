@@ -1,4 +1,4 @@
-//! Whether a response is what the model answers, and if not, in which field.
+//! Compares a recorded response with the reference model's response, and names the field that differs.
 
 use std::collections::HashSet;
 use std::fmt::Debug;

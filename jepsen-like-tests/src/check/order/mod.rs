@@ -1,20 +1,25 @@
-//! Strict serializability checker: sorts all calls by revision, replays them on the model, and compares the
-//! responses. This also checks atomic transactions, serializable and historical reads, and that errors are
-//! true.
+//! Strict serializability checker: sorts all calls by revision, replays them on the reference model, and
+//! compares the responses.
 //!
-//! 1. Every acknowledged call has a place: a change stands at the revision it made, everything else right after the
-//!    revision in its header.
-//! 2. Revisions that no acknowledged call made must have been made by unknown ones, or by the end of a lease. Reads,
-//!    watches and log dumps show what happened there; [`replay`] finds who can have done it.
-//! 3. The model does it all in that order; every field of every response must be what the model answers.
-//! 4. The places must respect real time: what returned before another call began stands before it ([`real_time`]).
-//!    Serializable reads may be late but never early, and never go back on one member.
-//! 5. Rejections must have had their reason, and compactions their effect ([`refusals`]).
+//! Every response names a revision, so the server itself claims a serial order. The checker verifies that
+//! order instead of searching for one. This also checks the atomicity of transactions, serializable and
+//! historical reads, and errors.
 //!
-//! Every step but the second is linear in the history, apart from sorting. If unique values and an observer of all keys
-//! make the second step's choice unique, it is linear, too.
+//! 1. [`places`] gives each acknowledged call its position. A write is at the revision that it created. Any
+//!    other call directly follows the revision in its header.
+//! 2. Each remaining revision must come from a call with an unknown outcome, or from the expiry of a lease.
+//!    Reads, watches and log dumps show what the revision changed, and [`replay`] finds a cause that matches.
+//! 3. The model executes the calls in that order. Every field of every recorded response must equal the
+//!    model's.
+//! 4. [`real_time`] checks that a call which returned before another began also precedes it. A serializable
+//!    read may be stale. It must not see the future, or go back on one member.
+//! 5. [`refusals`] checks that each rejection was justified, and that each compaction took effect.
 //!
-//! The result is also a [`Timeline`]: the true history of the store, by which other checkers judge.
+//! Apart from sorting, every step except the second takes linear time. The second is linear too if each
+//! revision has only one possible cause. Unique values and a watcher of all keys ensure that.
+//!
+//! The checker also returns a [`Timeline`], which lists the changes of every revision. The watch, lease and
+//! `wgl` checkers use it.
 
 mod compare;
 mod places;

@@ -1,4 +1,5 @@
-//! Where acknowledged calls stand, and what is known about revisions that none of them made.
+//! Assigns each acknowledged call its position in the order of revisions. Also collects what clients observed
+//! of the revisions that no acknowledged call created.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,5 @@
-//! The order of revisions against the order of time.
+//! Checks that the order of revisions agrees with real time: a call that returned before another began must
+//! precede it.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! Rejections must have had their reason, and compactions their effect.
+//! Checks that the state of the store justified each rejected call, and that each compaction took effect.
 
 use super::{Compaction, Timeline};
 use crate::check::{Evidence, describe};

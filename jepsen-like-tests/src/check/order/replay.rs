@@ -1,8 +1,11 @@
-//! Does everything again on the model, in the order of revisions, and finds makers for revisions that nobody owns.
+//! Replays the history on the reference model, in the order of revisions.
 //!
-//! A revision without an acknowledged maker is given to an unknown call, or to the end of a lease, whose effect on the
-//! model is what was seen there. Where several fit, the first is taken; if that leads to a difference later on, others
-//! are tried, up to [`ATTEMPTS`] replays. A difference that remains is a failure, and so are attempts that run out.
+//! If no acknowledged call created a revision, the replay must find its cause, called its maker. The
+//! candidates are the calls with an unknown outcome, and the expiries of leases. A candidate fits if its
+//! effect on the model equals what clients observed at that revision.
+//!
+//! The replay takes the first candidate that fits. If a later response then differs, it starts again with
+//! another candidate. The check fails if every choice leaves a difference, or after [`ATTEMPTS`] replays.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,5 @@
-//! What a request could do at all, whatever the state: narrows down who can have made a revision.
+//! Derives the possible effects of a request from the request alone. The replay uses them to rule out calls
+//! as the cause of a revision.
 
 use crate::history::{Blob, Event, EventKind, KeyValue, Request, TxnOp};
 use crate::model::in_range;

@@ -1,4 +1,4 @@
-//! Orders that cannot be, and strange ones that can.
+//! Tests the order checker on impossible histories, and on unusual histories that are valid.
 
 use super::Maker;
 use crate::check::testing::*;

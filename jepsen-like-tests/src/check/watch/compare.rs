@@ -1,4 +1,4 @@
-//! What a watcher must get, and how what it got differs.
+//! Computes the events that a watcher must receive, and describes how the received events differ from them.
 
 use super::stream::Watcher;
 use crate::check::order::Timeline;

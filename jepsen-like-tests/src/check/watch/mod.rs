@@ -1,11 +1,14 @@
-//! Watch checker: compares every watch stream with the store's history. `docs/guarantees.md` defines the
-//! watch guarantees.
+//! Watch checker: compares every watch stream with the timeline that `order` has built. `docs/guarantees.md`
+//! defines the guarantees in italics.
 //!
-//! Each watcher's next wanted revision is known at every moment: a response must bring exactly the events of the
-//! timeline from there up to its last revision. That one comparison is *ordered*, *unique*, *reliable*, *atomic* and
-//! *filtered*; progress that passes over an undelivered event is not *bookmarkable*; a creation at any revision is held
-//! to the same, so streams are *resumable* on any member; a watcher that lost its place to a compaction must be told
-//! so. After faults have ended, the newest revision must arrive in time.
+//! The checker tracks the next revision that each watcher must receive, and requires the following:
+//!
+//! * A response holds exactly the watcher's events from that revision up to the response's last revision.
+//!   This one comparison shows that the stream is *ordered*, *unique*, *reliable*, *atomic* and *filtered*.
+//! * A progress notification never skips an undelivered event (*bookmarkable*).
+//! * These rules hold from any start revision, on any member (*resumable*).
+//! * A watcher is notified if a compaction has removed events that it needs.
+//! * After the last fault, the newest event arrives within [`Limits::last_event`].
 
 mod compare;
 mod shown;

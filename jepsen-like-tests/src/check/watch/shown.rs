@@ -1,15 +1,17 @@
-//! Which revisions members had shown by when: where a watcher "from now on" can begin at the earliest.
+//! Tracks the newest revision that each member had returned at each time. This bounds where a watcher without
+//! a start revision may begin.
 //!
-//! The answer to a creation names a revision of its own. etcd reads that after it has created the watcher, so on a member
-//! that is just catching up the first events may be older than the answer; they may not be older than what the member
-//! had shown before the watcher was asked for.
+//! The revision in the response to the watcher's creation is no such bound, because etcd reads it after
+//! creating the watcher. On a member that is catching up, the first events can therefore be older than that
+//! response. They must not be older than a revision that the member returned before the client requested the
+//! watcher.
 
 use std::collections::BTreeMap;
 
 use crate::check::Evidence;
 use crate::history::Record;
 
-/// See the module.
+/// The newest revision that each member had returned to a client, over time.
 #[derive(Debug, Default)]
 pub(super) struct Shown {
     /// For each member: time, and the newest revision seen until then in the life of its process.

@@ -1,4 +1,4 @@
-//! One watch stream: its watchers, and what each must get next.
+//! Checks one watch stream. It tracks the stream's watchers, and the revision that each must receive next.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

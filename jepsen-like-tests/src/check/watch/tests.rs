@@ -1,4 +1,4 @@
-//! Streams that violate a watch guarantee, and unusual streams that do not.
+//! Tests the watch checker on streams that violate a guarantee, and on unusual streams that are valid.
 
 use crate::check::testing::*;
 use crate::check::{Evidence, Limits, Verdict, order};

@@ -1,15 +1,19 @@
-//! Per-key linearizability checker: searches for a valid order using only values and versions.
+//! Per-key linearizability checker: searches for a valid order using only values and versions. The name
+//! stands for Wing, Gong and Lowe, whose algorithm it uses.
 //!
-//! A history is linearizable if it is for each key, so keys are judged one by one; a call on several keys is, for each
-//! of them, a call on that key. Revisions in headers are not looked at, so that a wrong revision cannot excuse a wrong
-//! value: this judge and `order` reach their verdicts on different ways. Compares with revisions take the header of the
-//! acknowledged write they name, and hold or not, as may be, for unknown writes.
+//! Each key is checked separately, and a call on several keys counts as one call on each of them. The search
+//! does not order calls by the revisions in their headers, so a wrong revision cannot hide a wrong value.
+//! That makes this checker independent of `order`.
 //!
-//! Each unknown call that may or may not have happened doubles what is to be searched. Where that is too much, the search
-//! is told what [`Timeline`] knows of them: which never happened, and from when to when the others can have. Of what was
-//! acknowledged it is told nothing.
+//! A transaction's comparison with a revision is evaluated with the header of the write that it refers to. If
+//! the outcome of that write is unknown, the comparison may have either result.
 //!
-//! Not judged: serializable and historical reads, keys that are ever attached to a lease.
+//! Each call with an unknown outcome doubles the search space. After [`STEPS_UNTOLD`] steps, the search
+//! therefore starts again with hints from `order`'s [`Timeline`]: which of those calls took effect, and in
+//! which interval. It takes no hint about an acknowledged call.
+//!
+//! The checker skips serializable reads, reads of a past revision, and keys that are ever attached to a
+//! lease.
 
 mod project;
 mod search;

@@ -1,4 +1,4 @@
-//! A history seen from one key: what each call read and wrote there.
+//! Splits a history by key. The history of one key lists what each call read from that key and wrote to it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -1,9 +1,12 @@
-//! The search for a linearization: Wing and Gong's, with Lowe's memory of what was tried.
+//! The search for a linearization: Wing and Gong's backtracking algorithm, with Lowe's memoization.
 //!
-//! Calls and returns stand in one list by time. The search takes a call whose effect is possible, lifts it with its
-//! return out of the list, and starts again from the front; at a return it has to go back, since that call had to take
-//! effect before. A state reached with the same calls taken is not tried twice. Calls that never returned may be taken
-//! at any later point, or never; they are tried only after all others, since few of them are ever needed.
+//! One list holds all calls and returns, sorted by time. The search picks a call that is legal in the current
+//! state, applies it, and removes the call and its return from the list. It then starts again at the front.
+//! If it reaches a return, it backtracks, because that call had to take effect before any later one.
+//!
+//! Each combination of a state and a set of applied calls is explored once. A call that never returned may
+//! take effect at any later time, or never. Such calls are tried last, because a linearization seldom needs
+//! them.
 
 use std::collections::HashSet;
 use std::hash::Hash;

@@ -1,4 +1,5 @@
-//! The search against hand-written histories, against brute force, and against the order checker.
+//! Tests the search on scripted histories, and compares its verdicts with those of brute force and of the
+//! order checker.
 
 use std::time::Instant;
 
