@@ -11,8 +11,6 @@ use kelson_jepsen::process::network;
 use kelson_jepsen::process::plan::{MIXABLE, NAMES, Plan, SHORT, USUAL};
 use kelson_jepsen::process::server::Server;
 
-use super::ledger;
-
 /// The help for the plans that are made of others.
 const PLANS: &str = "Plans:
   mixed           2-4 of those marked * at once
@@ -65,9 +63,9 @@ pub struct Options {
     /// 100 resumed watches, 10 watches canceled by compaction and 100 lease expiries
     #[arg(long, value_parser = ["full"])]
     demand: Option<String>,
-    /// Add a line to target/ledger.csv
-    #[arg(long)]
-    ledger: bool,
+    /// Accepted without effect
+    #[arg(long = "ledger", hide = true)]
+    _ledger: bool,
 }
 
 impl Options {
@@ -134,11 +132,7 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let mut failed = Vec::new();
     for campaign in &campaigns {
-        let reasons = campaign.verdict(demand.as_ref());
-        if options.ledger {
-            ledger::append(&line(&options.plan, campaign, &reasons))?;
-        }
-        failed.extend(reasons);
+        failed.extend(campaign.verdict(demand.as_ref()));
     }
     if !failed.is_empty() {
         bail!("{}", failed.join("\n"));
@@ -166,19 +160,4 @@ fn check_control(control: &Path, options: &Options, with_network: bool) -> Resul
     }
     println!("the control was caught, as it must be");
     Ok(())
-}
-
-fn line(plan: &str, campaign: &Campaign, reasons: &[String]) -> ledger::Line {
-    let (first, last) = campaign.seeds();
-    ledger::Line {
-        suite: format!("cluster {plan} {}", campaign.name()),
-        seeds: format!("{first}-{last}"),
-        simulated_s: 0,
-        operations: campaign.operations(),
-        faults: campaign.faults(),
-        verdict: match reasons {
-            [] => "pass".to_owned(),
-            reasons => format!("fail: {}", reasons.join("; ")),
-        },
-    }
 }

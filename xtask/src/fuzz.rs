@@ -6,8 +6,6 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use kelson_jepsen::fuzz::{self, TARGETS, Target};
 
-use super::ledger;
-
 /// Limits of a fuzzing process: memory in MiB, and time per input in seconds. Exceeding one is a finding,
 /// because no input may cause unbounded memory use or a hang.
 const LIMITS: [&str; 2] = ["-rss_limit_mb=512", "-timeout=2"];
@@ -35,9 +33,9 @@ pub struct Flags {
     /// Leave out AddressSanitizer, which is twice as fast
     #[arg(long = "no-sanitizer", action = clap::ArgAction::SetFalse)]
     sanitizer: bool,
-    /// Add a line per target to target/ledger.csv
-    #[arg(long)]
-    ledger: bool,
+    /// Accepted without effect
+    #[arg(long = "ledger", hide = true)]
+    _ledger: bool,
 }
 
 /// Runs the command.
@@ -139,15 +137,6 @@ impl Flags {
         if !held {
             let lines: Vec<&str> = log.lines().collect();
             println!("{}", lines[lines.len().saturating_sub(40)..].join("\n"));
-        }
-        if self.ledger {
-            ledger::append(&ledger::Line {
-                suite: format!("fuzz {}", target.name),
-                seeds: format!("{} s", self.seconds),
-                operations: runs,
-                verdict: if held { "pass" } else { "fail" }.to_owned(),
-                ..ledger::Line::default()
-            })?;
         }
         Ok(held)
     }

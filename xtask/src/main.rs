@@ -7,7 +7,6 @@ mod commands;
 mod dist;
 mod etcd_tests;
 mod fuzz;
-mod ledger;
 mod long;
 mod mutants;
 #[cfg(target_os = "linux")]
@@ -55,7 +54,6 @@ enum Subcommand {
 
 fn main() -> ExitCode {
     let subcommand = Subcommand::parse();
-    ledger::remember_tree();
     let result = match subcommand {
         Subcommand::Long(flags) => long::run(&flags),
         #[cfg(target_os = "linux")]

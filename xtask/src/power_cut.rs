@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use kelson_jepsen::power_cut::{self, Cycle, Plan};
 
-use super::ledger;
-
 /// Cuts within which the control must have lost a write. Measured: etcd 3.5.1 alone loses some in about one of four, once
 /// nobody can act between the cut and the end, so that forty without a loss are about one case in 30,000.
 const CONTROL_CUTS: u32 = 40;
@@ -33,9 +31,9 @@ pub struct Flags {
     /// Where images and logs are made, on a real disk
     #[arg(long = "dir", value_name = "PATH", default_value_os_t = std::env::temp_dir())]
     directory: PathBuf,
-    /// Add a line to target/ledger.csv
-    #[arg(long)]
-    ledger: bool,
+    /// Accepted without effect
+    #[arg(long = "ledger", hide = true)]
+    _ledger: bool,
 }
 
 /// What some cuts showed, added up.
@@ -92,9 +90,6 @@ impl Flags {
                 binary.display(),
                 if verdict.is_ok() { "pass" } else { "fail" }
             );
-            if self.ledger {
-                self.note(binary, &sum, &verdict)?;
-            }
             verdict?;
         }
         Ok(())
@@ -153,33 +148,6 @@ impl Flags {
             std::fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
         }
         Ok(sum)
-    }
-
-    fn note(&self, binary: &Path, sum: &Sum, verdict: &anyhow::Result<()>) -> anyhow::Result<()> {
-        let name = binary
-            .file_name()
-            .map(|name| name.to_string_lossy())
-            .unwrap_or_default();
-        ledger::append(&ledger::Line {
-            suite: format!(
-                "power-cut {name} {} lone {} of three{}",
-                self.lone,
-                self.three,
-                if self.control.is_some() {
-                    " beside a control that lost writes"
-                } else {
-                    ""
-                }
-            ),
-            seeds: self.seed.to_string(),
-            simulated_s: 0,
-            operations: sum.acknowledged,
-            faults: sum.cuts + sum.second_cuts,
-            verdict: match verdict {
-                Ok(()) => "pass".to_owned(),
-                Err(error) => format!("fail: {error}"),
-            },
-        })
     }
 }
 

@@ -17,8 +17,6 @@ use kelson_jepsen::sim::{self, Report};
 use kelson_storage::reached;
 use tokio::time::Instant;
 
-use crate::ledger::{self, Line};
-
 /// Marks on paths that the simulation has not: it damages no data, forces no new cluster, has no quota, and its values
 /// and streams are small.
 const OUT_OF_REACH: [&str; 6] = [
@@ -67,9 +65,9 @@ pub struct Flags {
     /// Write the clients' history to this file
     #[arg(long, value_name = "FILE")]
     history: Option<String>,
-    /// Add a line to target/ledger.csv
-    #[arg(long)]
-    ledger: bool,
+    /// Accepted without effect
+    #[arg(long = "ledger", hide = true)]
+    _ledger: bool,
     /// Fail if the seeds together cover too few faults and code paths
     #[arg(long)]
     demand: bool,
@@ -195,9 +193,6 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
     if flags.demand {
         let verdict = coverage::check(&sum.coverage, &demand());
         reasons.extend((!verdict.is_pass()).then(|| format!("coverage: {verdict}")));
-    }
-    if flags.ledger {
-        append_to_ledger(flags, &sum, &reasons)?;
     }
     if flags.shrink
         && let Some((seed, _)) = sum.failed.first()
@@ -335,19 +330,4 @@ fn shrink(flags: &Flags, seed: u64) {
     }
     let left = flags.plan(seed).without(&without).faults;
     println!("enough to fail: {left:?}\n    {}", flags.command(seed, &without));
-}
-
-fn append_to_ledger(flags: &Flags, sum: &Sum, reasons: &[String]) -> anyhow::Result<()> {
-    let verdict = match reasons {
-        [] => "pass".to_owned(),
-        reasons => format!("fail: {}", reasons.join("; ")),
-    };
-    ledger::append(&Line {
-        suite: "sim".to_owned(),
-        seeds: format!("{}-{}", flags.seed, flags.seed + flags.count - 1),
-        simulated_s: sum.simulated.as_secs(),
-        operations: sum.operations,
-        faults: sum.faults,
-        verdict,
-    })
 }
