@@ -163,7 +163,7 @@ fn build_command() -> Command {
 
 fn everything_command() -> Command {
     Command::new("everything")
-        .about("Run compare, sweep and growth for two servers, and check the performance goals")
+        .about("Run compare, sweep and growth for two servers, and write one report")
         .args([
             flag(
                 "a",
@@ -195,7 +195,7 @@ fn everything_plan(flags: Flags<'_>) -> anyhow::Result<compare::Plan> {
     let plan = compare_plan(flags, a, b)?;
     Ok(compare::Plan {
         tool: plan.tool.or_else(|| binary::on_path("benchmark").ok()),
-        goals_only: true,
+        is_abridged: true,
         ..plan
     })
 }
@@ -318,7 +318,7 @@ fn compare_plan(flags: Flags<'_>, a: String, b: String) -> anyhow::Result<compar
         seconds: flags.value("seconds")?,
         scale: flags.value("scale")?,
         tool: flags.optional("tool")?,
-        goals_only: false,
+        is_abridged: false,
         mutual_tls: flags.value("mutual-tls")?,
         a_with: flags.value("a-with")?,
         rows: rows.filter(|row| !row.is_empty()).map(str::to_owned).collect(),

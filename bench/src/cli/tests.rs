@@ -124,7 +124,7 @@ fn compare_defaults_to_all_rows_without_the_etcd_tool() {
         (plan.pairs, plan.heavy_pairs, plan.seconds, plan.scale),
         (5, 1, 3, 1.0)
     );
-    assert!(plan.tool.is_none() && plan.rows.is_empty() && !plan.goals_only && !plan.mutual_tls);
+    assert!(plan.tool.is_none() && plan.rows.is_empty() && !plan.is_abridged && !plan.mutual_tls);
     assert_eq!(plan.directory, Path::new("target/bench"));
 }
 
@@ -136,7 +136,7 @@ fn compare_and_everything_take_the_same_flags() {
     parsed!(Subcommand::Compare(compare) = &lines[0]);
     parsed!(Subcommand::Everything { plan, time } = &lines[1]);
     assert_eq!(
-        (compare.goals_only, plan.goals_only, time),
+        (compare.is_abridged, plan.goals_only, time),
         (false, true, secs(3000))
     );
     for plan in [compare, plan] {

@@ -1,5 +1,5 @@
 //! `kelson-bench everything`: runs the comparison, the latency sweep, and the growth suite for both keys and
-//! revisions, and checks the goals.
+//! revisions.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::suite::sweep;
 
 /// Time for each rate of latency against load.
 const SWEEP_SECONDS: u64 = 5;
-/// How often server B's puts are measured at each size: no goal is about them.
+/// How often server B's puts are measured at each size. They are only a reference, so a few pairs suffice.
 const B_GROWTH_PAIRS: usize = 3;
 
 /// Measures everything of `plan.a` and `plan.b`. Server B's history grows only as far as `time` has room for it.
@@ -23,7 +23,7 @@ pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()>
     let history = Growing::Revisions {
         keys: growth::HISTORY_KEYS,
     };
-    // Goals are about B's keys and none about its history: that comes last, and gets what time is left.
+    // B's history matters least, so it comes last and gets the time that is left.
     for (growing, others_end) in [(Growing::Keys, None), (history, Some(end))] {
         let growth = growth::Plan {
             servers: servers.to_vec(),
@@ -38,7 +38,6 @@ pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()>
         report.growth.push(growth::compare(&growth).await?);
         report.save(directory)?;
     }
-    println!("\n{}", report.goals());
     println!("report.md and report.json are in {}", directory.display());
     report.all_measured()
 }

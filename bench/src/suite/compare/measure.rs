@@ -8,7 +8,6 @@ use anyhow::Context;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::goals::{COMPACTION_OVER_CALM_MAX, LAGGARD_OVER_CALM_MAX};
 use super::results::Figures;
 use super::rows::{Filled, Measured, Row};
 use super::{BESIDE_CONNECTIONS, Plan};
@@ -25,6 +24,12 @@ use crate::workload::kv::{self, Length, Load, Nodes, Work};
 use crate::workload::lease_expiry;
 use crate::workload::list;
 use crate::workload::watch::{self, Fanout, Laggard, Watching};
+
+/// The p99 during a compaction, as a multiple of the baseline, up to which an abridged run skips the control. The control compacts
+/// another cluster, to show how much of the rise comes from sharing the machine.
+const COMPACTION_OVER_CALM_MAX: f64 = 1.3;
+/// The p99 while a watcher catches up, as a multiple of the baseline, up to which an abridged run skips the control.
+const LAGGARD_OVER_CALM_MAX: f64 = 1.2;
 
 /// How often a row of lists reads everything.
 const LISTS: u32 = 3;
@@ -123,7 +128,7 @@ pub async fn measure(
     let (after, threads) = (Used::so_far(cluster, &plan.directory)?, thread_times()?);
     let (file_bytes, database_over_used) = (cluster.file_bytes()?, cluster.database_over_used().await?);
     // What the machine alone makes of a p99 takes a minute or two to find out.
-    let wants_bound = |over_calm: Option<f64>, most| !plan.goals_only || over_calm > Some(most);
+    let wants_bound = |over_calm: Option<f64>, most| !plan.is_abridged || over_calm > Some(most);
     if let Measured::Compaction { load, .. } = &row.work {
         let mut calm = prepared.calm_p99s;
         calm.extend(calm_p99s(&channels, load, rate, plan).await?);

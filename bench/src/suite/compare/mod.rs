@@ -5,9 +5,8 @@
 //! A/B ratios of its pairs of runs.
 //!
 //! [`mod@rows`] defines the workloads, [`mod@measure`] runs one of them, [`results`] holds the measurements,
-//! [`goals`] checks them against the targets, and [`report`] renders them.
+//! and [`report`] renders them.
 
-mod goals;
 mod measure;
 mod report;
 mod results;
@@ -48,9 +47,9 @@ pub struct Plan {
     pub scale: f64,
     /// etcd's own `benchmark` tool; none: its rows are left out.
     pub tool: Option<PathBuf>,
-    /// Whether what no goal needs is left out, which takes twenty minutes: rows without one, server B's run of those in which a
-    /// server is held against itself, and the bounds of such goals if they are met.
-    pub goals_only: bool,
+    /// Whether to save about 20 minutes. An abridged run leaves out the secondary rows, and server B's run of the rows that have
+    /// their own baseline. It runs the controls of those rows only if A's p99 has risen clearly.
+    pub is_abridged: bool,
     /// Whether all clusters use mutual TLS, for clients and peers.
     pub mutual_tls: bool,
     /// The features that only server A runs with. If B is the same binary, the comparison shows their cost.
@@ -131,7 +130,7 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
             continue;
         };
         for side in [latest, 1 - latest] {
-            if side == 1 && (row.is_only_for_a() || (row.is_judged_alone() && plan.goals_only)) {
+            if side == 1 && (row.is_only_for_a() || (row.is_judged_alone() && plan.is_abridged)) {
                 continue;
             }
             let (begun, name) = (Instant::now(), ["A", "B"][side]);

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
-use super::goals;
 use super::results::{Figures, Report, RowReport, Spread};
+use super::rows::IDLE_WATCHERS;
 use crate::cluster::usage::ThreadShares;
 
 impl fmt::Display for Figures {
@@ -60,6 +60,11 @@ impl fmt::Display for Report {
                     write!(f, "; it caught up at {rate:.0} events/s on {name}")?;
                 }
             }
+            if row.name == IDLE_WATCHERS
+                && let Some(bytes) = row.median(0, |figures| figures.grown_bytes_each)
+            {
+                write!(f, "; each took {bytes:.0} B on A")?;
+            }
             let share = |of: fn(ThreadShares) -> f64| {
                 let median = row.median(0, |figures| figures.thread_shares.map_or(f64::NAN, of));
                 median.filter(|percent| !percent.is_nan())
@@ -101,7 +106,7 @@ impl fmt::Display for Report {
         for growth in &self.growth {
             write!(f, "\n{growth}")?;
         }
-        writeln!(f, "\n{}", self.goals())?;
+        writeln!(f)?;
         for failure in &self.failures {
             writeln!(f, "* FAILED: {failure}")?;
         }
@@ -115,13 +120,6 @@ impl Report {
         std::fs::write(directory.join("report.md"), self.to_string())?;
         std::fs::write(directory.join("report.json"), serde_json::to_string_pretty(self)?)?;
         Ok(())
-    }
-
-    /// The table of goals.
-    pub fn goals(&self) -> String {
-        let mut table = goals::table(&self.rows, &self.calibration);
-        table.extend(self.growth.iter().map(goals::growth::lines));
-        table
     }
 
     /// Pairs that the row with most of them has.

@@ -124,11 +124,6 @@ impl RowReport {
         Spread::of(values.collect()).map(|spread| spread.median)
     }
 
-    /// The median over the pairs of A's figure as a share of B's.
-    pub fn median_ratio(&self, of: impl Fn(&Figures) -> f64) -> Option<f64> {
-        self.ratio(of).map(|spread| spread.median)
-    }
-
     /// A's figure as a share of B's, over the pairs.
     pub(super) fn ratio(&self, of: impl Fn(&Figures) -> f64) -> Option<Spread> {
         let ratios = self.pairs.iter().filter_map(|pair| match pair {
@@ -160,10 +155,10 @@ impl Spread {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
 
-    pub(crate) fn figures(rate: f64) -> Figures {
+    fn figures(rate: f64) -> Figures {
         Figures {
             rate,
             p50_us: 100,

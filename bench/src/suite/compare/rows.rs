@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Plan, goals};
+use super::Plan;
 use crate::cluster::Cluster;
 use crate::cluster::setup::Setup;
 use crate::workload::kv::{Length, Load, Work};
@@ -19,6 +19,19 @@ const SATURATING: &str = "P1 put";
 
 /// The row of the load that most clusters have.
 const ORDINARY_DAY: &str = "P18 ordinary day";
+
+/// The row whose result is the memory for each watcher.
+pub const IDLE_WATCHERS: &str = "P13 idle watchers";
+
+/// The rows that an abridged run leaves out: those that etcd's tool measures too, and those without an id.
+const SECONDARY: [&str; 6] = [
+    "P2 put",
+    "P5 get linearizable",
+    "P5 get serializable",
+    "put 4 KiB",
+    "mixed",
+    "lease expiry",
+];
 
 /// Keys, and bytes of their values.
 pub type Filled = Option<(u64, usize)>;
@@ -59,7 +72,7 @@ impl Row {
             || matches!(self.work, Measured::List(_) | Measured::Expiry(_))
     }
 
-    /// Whether it says nothing about server B: it counts Kelson's threads, or its goal is a time of A's.
+    /// Whether it says nothing about server B: it counts Kelson's threads, or times Kelson's recovery.
     pub fn is_only_for_a(&self) -> bool {
         matches!(self.work, Measured::Restart)
             || self.own_cluster.is_some_and(|setup| setup.workers.is_some())
@@ -320,7 +333,7 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         // While no load has left freed memory behind, in which watchers would seem to take none.
         Row {
             to: To::Leader,
-            ..scene("P13 idle watchers", Measured::IdleWatchers(idle_watchers), None)
+            ..scene(IDLE_WATCHERS, Measured::IdleWatchers(idle_watchers), None)
         },
         // While there is little to read when a member starts again: etcd takes a minute longer for it later.
         scene("P14 leader killed", Measured::LeaderKilled(LEADER_KILLS), None),
@@ -428,8 +441,8 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         ),
     ]);
     // Without the tool, our own loads are all that is known of its rows.
-    if plan.goals_only && plan.tool.is_some() {
-        rows.retain(|row| row.name == SATURATING || goals::is_judged(row.name));
+    if plan.is_abridged && plan.tool.is_some() {
+        rows.retain(|row| !SECONDARY.contains(&row.name));
     }
     rows
 }

@@ -69,13 +69,6 @@ pub struct Point {
     pub after_kill_s: f64,
 }
 
-impl Curve {
-    /// None if the server was not measured at that size.
-    pub fn at(&self, size: u64) -> Option<&Point> {
-        self.points.iter().find(|point| point.size == size)
-    }
-}
-
 /// The end of a file's name, a title, the unit, and what is drawn.
 type Picture = (&'static str, &'static str, &'static str, fn(&Point) -> f64);
 

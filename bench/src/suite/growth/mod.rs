@@ -144,7 +144,7 @@ pub async fn compare(plan: &Plan) -> anyhow::Result<Growth> {
 /// Why a server is measured.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// The goals are its own.
+    /// The server under test.
     Judged,
     /// It is held against that one.
     Other,
