@@ -7,14 +7,25 @@ etcd is filled with values of 1 KiB. Both moves start from the same stopped dire
 import argparse
 import json
 import os
+import socket
 import subprocess
 import tempfile
 import time
 from pathlib import Path
 
-from backup_cost import MIB, free_port, memory_mib
-
+MIB = 1 << 20
 NAMES = ["a", "b", "c"]
+
+
+def free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return int(probe.getsockname()[1])
+
+
+def memory_mib(pid: int, field: str) -> int:
+    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(field)) // 1024
 
 
 def wait_for(process: subprocess.Popen[bytes], log: str, text: str) -> None:
