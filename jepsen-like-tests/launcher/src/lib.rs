@@ -11,6 +11,7 @@ mod member;
 pub mod membership;
 #[cfg(target_os = "linux")]
 mod namespace;
+mod page;
 mod process;
 pub mod replies;
 mod wait;
@@ -26,6 +27,7 @@ pub use cluster::{Cluster, Health};
 pub use member::Member;
 #[cfg(target_os = "linux")]
 pub use namespace::Namespace;
+pub use page::Page;
 pub use process::Process;
 pub use wait::{Condition, PATIENCE, PROMPTLY, eventually, in_time, soon, within};
 

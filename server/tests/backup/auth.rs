@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 
 use futures::{StreamExt, stream};
-use kelson_launcher::{Member, command_in, eventually, outcome};
+use kelson_launcher::{Member, Page, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb as pb;
 use tonic::transport::Channel;
 
@@ -279,7 +279,7 @@ async fn enabling_auth_keeps_the_watch_of_a_permitted_user() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn the_manuals_downgrades_reach_their_levels() {
-    let mut blocks = include_str!("../../../docs/upgrades.md").split("```sh\n").skip(1);
+    let page = Page::new(include_str!("../../../docs/upgrades.md"), "sh");
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster(scratch.path(), "m");
     member.start(&kelson(), &["--bcrypt-cost=4"]);
@@ -288,10 +288,9 @@ async fn the_manuals_downgrades_reach_their_levels() {
         let is_there = async || member.metric("kelson_cluster_feature_level").await == level;
         eventually(&format!("level {level}"), is_there).await;
     };
-    let mut follow = async |level, version| {
-        let (block, _) = blocks.next().unwrap().split_once("```").unwrap();
+    let follow = async |name, level, version| {
         let mut shell = command_in(Path::new("/bin/sh"), &member.scratch);
-        shell.args(["-euc", block]).env("PATH", etcd(""));
+        shell.args(["-euc", page.block(name)]).env("PATH", etcd(""));
         shell.envs([
             ("ETCDCTL_ENDPOINTS", &*member.client_url),
             ("ETCDCTL_USER", "root:r00t"),
@@ -306,8 +305,8 @@ async fn the_manuals_downgrades_reach_their_levels() {
     };
     reaches(4).await;
     enable(&member);
-    follow(3, "0.3.0").await;
-    follow(2, "0.2.0").await;
+    follow("To 0.3.0 1", 3, "0.3.0").await;
+    follow("To 0.2.0 1", 2, "0.2.0").await;
     for line in [
         "auth disable",
         "user delete root",
@@ -318,6 +317,6 @@ async fn the_manuals_downgrades_reach_their_levels() {
     ] {
         etcdctl(&member, &format!("--user root:r00t {line}")).unwrap();
     }
-    follow(1, "3.6.0").await;
-    assert!(blocks.next().is_none());
+    follow("To 0.1.0 1", 1, "3.6.0").await;
+    page.assert_all_used();
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use kelson_launcher::{Member, command_in, eventually, outcome};
+use kelson_launcher::{Member, Page, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
@@ -18,12 +18,17 @@ const VALUE: &str = "Rt5+Yb8Lc3_hG6sD";
 const KEY_FILE: &str = "--encryption-key-file=keys";
 const CONVERTED: &str = "converted the stored data";
 
-/// Runs the shell block `number` of the manual for `member`.
-fn block(number: usize, member: &Member) -> String {
-    let page = include_str!("../../../docs/storage.md");
-    assert_eq!(page.matches("```sh\n").count(), 4);
-    let rest = page.split("```sh\n").nth(number + 1).expect("a block");
-    let script = rest.split_once("```").expect("a closed block").0;
+/// The manual's block that writes the first key.
+const FIRST_KEY: &str = "Turn it on 1";
+/// The manual's block that waits for the end of a conversion.
+const WAIT: &str = "Turn it on 2";
+
+fn manual() -> Page {
+    Page::new(include_str!("../../../docs/storage.md"), "sh")
+}
+
+/// Runs a shell block of the manual for `member`.
+fn run_block(script: &str, member: &Member) -> String {
     let path = format!("{}:/usr/bin:/bin", kelson().parent().expect("a file").display());
     let mut shell = command_in(Path::new("sh"), &member.scratch);
     shell.args(["-euc", script]).envs([
@@ -105,17 +110,24 @@ async fn encryption_is_turned_on_rotated_and_turned_off_one_member_at_a_time() {
     start_all(&mut members, &kelson(), &["--worker-threads=2"]).await;
     plant(&members[0], 120).await;
     let expected = state(&members[0]).await;
-    // The blocks that write the key file: a first key, a new key, and none.
-    for (change, encrypts) in [(0, true), (2, true), (3, false)] {
-        block(change, &members[0]);
+    let page = manual();
+    for (change, encrypts) in [
+        (FIRST_KEY, true),
+        ("Rotate the key 1", true),
+        ("Turn it off 1", false),
+    ] {
+        run_block(page.block(change), &members[0]);
         for member in &mut members {
             member.stop().await;
             let leaked = leaks(member);
             let is_in = |part| leaked.iter().any(|path| path.contains(part));
-            assert_eq!([is_in("snap/db"), is_in(".wal")], [change == 0; 2]);
+            assert_eq!([is_in("snap/db"), is_in(".wal")], [change == FIRST_KEY; 2]);
             member.start(&kelson(), &[KEY_FILE]);
             member.ready().await;
-            assert_eq!(block(1, member).contains("encryption key"), encrypts);
+            assert_eq!(
+                run_block(page.block(WAIT), member).contains("encryption key"),
+                encrypts
+            );
             assert!(!encrypts || leaks(member).is_empty(), "{:?}", leaks(member));
             assert_eq!(state(member).await, expected);
         }
@@ -124,13 +136,14 @@ async fn encryption_is_turned_on_rotated_and_turned_off_one_member_at_a_time() {
     }
     restart(&mut members[0], &[]).await;
     assert_eq!(state(&members[0]).await, expected);
+    page.assert_all_used();
 }
 
 #[tokio::test]
 async fn an_encrypted_member_never_writes_plaintext_and_a_wrong_key_changes_nothing() {
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster(scratch.path(), "m");
-    block(0, &member);
+    run_block(manual().block(FIRST_KEY), &member);
     member.start(&kelson(), &["--encryption-key-command=cat keys"]);
     member.ready().await;
     plant(&member, 120).await;
@@ -193,7 +206,7 @@ async fn a_crash_at_each_step_of_a_conversion_loses_nothing() {
     member.wipe();
     member.restore(&kelson(), "saved.db").unwrap();
     assert!(leaks(&member).iter().any(|path| path.ends_with("db.index")));
-    block(0, &member);
+    run_block(manual().block(FIRST_KEY), &member);
     for point in ["defragAfterCopyStep", "defragBeforeRename", "defragAfterRename"] {
         let mut command = command_in(&kelson(), scratch.path());
         member.start_with(
@@ -205,7 +218,7 @@ async fn a_crash_at_each_step_of_a_conversion_loses_nothing() {
     }
     member.start(&kelson(), &[KEY_FILE]);
     member.ready().await;
-    block(1, &member);
+    run_block(manual().block(WAIT), &member);
     assert_eq!(state(&member).await, expected);
     assert_eq!(leaks(&member), [""; 0]);
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kelson_launcher::client::put_leased;
-use kelson_launcher::{Client, Process, command_in, eventually, outcome};
+use kelson_launcher::{Client, Page, Process, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb as pb;
 
 use crate::cluster::members::Members;
@@ -31,10 +31,9 @@ impl Sites {
 
     /// Returns a shell that runs the block whose first line is `# place`.
     fn block(&self, place: &str) -> std::process::Command {
-        let (_, rest) = PAGE
-            .split_once(&format!("```sh\n# {place}\nkelson "))
-            .expect(place);
-        let (arguments, _) = rest.split_once("```").expect("the block ends");
+        let (page, start) = (Page::new(PAGE, "sh"), format!("# {place}\nkelson "));
+        let mut blocks = (1..=4).map(|number| page.block(&format!("Start the members {number}")));
+        let arguments = blocks.find_map(|block| block.strip_prefix(&start)).expect(place);
         let mut shell = command_in(Path::new("sh"), self.scratch.path());
         shell
             .args(["-euc", &format!(r#"exec "$0" {arguments}"#)])

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use kelson_launcher::http::get;
-use kelson_launcher::{PATIENCE, skip};
+use kelson_launcher::{PATIENCE, Page, skip};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -73,7 +73,8 @@ async fn three_members_serve_until_ctrl_c() {
 
 #[tokio::test]
 async fn a_witness_is_shown_and_is_not_among_the_endpoints() {
-    assert!(include_str!("../../../docs/sites.md").contains("```sh\nkelson dev --witness\n```"));
+    let page = Page::new(include_str!("../../../docs/sites.md"), "sh");
+    assert_eq!(page.block("Try it 1"), "kelson dev --witness\n");
     let temporary = tempfile::tempdir().unwrap();
     let (child, printed, endpoints) =
         start_with(&["dev", "--witness"].map(str::to_owned), temporary.path()).await;
@@ -128,14 +129,7 @@ async fn a_port_in_use_is_named() {
 #[tokio::test]
 async fn the_first_screen_of_the_readme_works() {
     let readme = include_str!("../../../README.md");
-    let block = |language: &str, number| {
-        let rest = readme
-            .split(&format!("```{language}\n"))
-            .nth(number)
-            .unwrap()
-            .to_owned();
-        rest.split_once("```").unwrap().0.to_owned()
-    };
+    let [commands, responses] = ["sh", "json"].map(|language| Page::new(readme, language));
     if std::process::Command::new("curl")
         .arg("--version")
         .output()
@@ -143,7 +137,7 @@ async fn the_first_screen_of_the_readme_works() {
     {
         return skip("curl");
     }
-    let run = block("sh", 1);
+    let run = commands.block("Run, install and test 1");
     let (cargo, arguments) = run.split_once(" -- ").unwrap();
     assert!(cargo.contains(concat!("-p ", env!("CARGO_PKG_NAME"))), "{cargo}");
     // Any free ports, in place of the well-known ones.
@@ -151,7 +145,8 @@ async fn the_first_screen_of_the_readme_works() {
     let arguments: Vec<_> = arguments.split_whitespace().map(str::to_owned).collect();
     let temporary = tempfile::tempdir().unwrap();
     let (child, _, endpoints) = start_with(&arguments, temporary.path()).await;
-    let script = block("sh", 2)
+    let script = commands
+        .block("Run, install and test 2")
         .replace("http://127.0.0.1:2379/", &format!("{}/", endpoints[0]))
         .replace("http://127.0.0.1:2380/", &format!("{}/", endpoints[1]));
     let mut shell = Command::new("sh");
@@ -170,7 +165,10 @@ async fn the_first_screen_of_the_readme_works() {
         lines.lines().map(response).collect()
     };
     let printed = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(without_ids(&printed), without_ids(&block("json", 1)));
+    assert_eq!(
+        without_ids(&printed),
+        without_ids(responses.block("Run, install and test 1"))
+    );
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
 

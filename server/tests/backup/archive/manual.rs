@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kelson_launcher::{command_in, outcome};
+use kelson_launcher::{Page, command_in, outcome};
 
 use super::{Archive, text};
 use crate::backup::data::Client;
@@ -14,21 +14,18 @@ use crate::backup::tools::{etcd, etcdutl, kelson};
 async fn the_manual_of_the_archive() {
     let scratch = tempfile::tempdir().unwrap();
     let archive = Archive::in_directory(scratch.path());
-    let mut blocks = include_str!("../../../../docs/archive.md")
-        .split("```sh\n")
-        .skip(1);
+    let page = Page::new(include_str!("../../../../docs/archive.md"), "sh");
     let directories = [kelson(), etcd("etcd")].map(|path| path.parent().unwrap().display().to_string());
     let path = format!("{}:/usr/bin:/bin", directories.join(":"));
-    let mut run = |variables: &[(&str, &str)]| {
-        let block = blocks.next().unwrap().split_once("```").unwrap().0;
+    let run = |name: &str, variables: &[(&str, &str)]| {
         let mut shell = command_in(Path::new("sh"), scratch.path());
         shell
-            .args(["-euc", block])
+            .args(["-euc", page.block(name)])
             .envs([("PATH", &path), ("ARCHIVE", &archive.url)])
             .envs(variables.iter().copied());
         outcome(&mut shell)
     };
-    let recipient = run(&[]).unwrap();
+    let recipient = run("Turn it on 1", &[]).unwrap();
     let (mut member, client) = archive
         .single("m", &["--archive-recipient", recipient.trim()])
         .await;
@@ -40,14 +37,18 @@ async fn the_manual_of_the_archive() {
     let deleted = client.delete_prefix("/registry/").await;
     let after = client.state().await;
     let timeline = archive.reaches(deleted).await;
-    assert!(run(&[]).unwrap().contains(&format!("revisions 1 to {deleted}")));
     assert!(
-        run(&[])
+        run("See what can be restored 1", &[])
+            .unwrap()
+            .contains(&format!("revisions 1 to {deleted}"))
+    );
+    assert!(
+        run("See what can be restored 2", &[])
             .unwrap()
             .contains(&format!("{deleted}\tDELETE\t/registry/namespaces/shop"))
     );
 
-    run(&[("TIME", "latest")]).unwrap();
+    run("Export a moment 1", &[("TIME", "latest")]).unwrap();
     let [mut control] = cluster::<1>(scratch.path(), "etcd");
     control.restore(&etcdutl(), "backup.db").unwrap();
     control.start(&etcd("etcd"), &[]);
@@ -62,15 +63,22 @@ async fn the_manual_of_the_archive() {
         "app\n"
     );
 
-    run(&[("BASE", archive.files("/base/")[0].to_str().unwrap())]).unwrap();
+    run(
+        "Without Kelson 1",
+        &[("BASE", archive.files("/base/")[0].to_str().unwrap())],
+    )
+    .unwrap();
     control.kill();
     control.wipe();
     control.restore(&etcdutl(), "base.db").unwrap();
 
-    let done = run(&[
-        ("REVISION", &revision.to_string()),
-        ("ETCDCTL_ENDPOINTS", &member.client_url),
-    ])
+    let done = run(
+        "Put back a namespace or a prefix 1",
+        &[
+            ("REVISION", &revision.to_string()),
+            ("ETCDCTL_ENDPOINTS", &member.client_url),
+        ],
+    )
     .unwrap();
     assert!(
         done.contains("would create 2 keys") && done.contains("created 2 keys"),
@@ -78,12 +86,19 @@ async fn the_manual_of_the_archive() {
     );
     assert_eq!(client.keys_at(0).await.0, before.keys.0);
     member.stop().await;
-    assert!(run(&[]).unwrap().contains("damaged files: 0, gaps: 0"));
+    assert!(
+        run("Verify and delete 1", &[])
+            .unwrap()
+            .contains("damaged files: 0, gaps: 0")
+    );
     // It was written to just now.
     assert!(
-        run(&[("TIMELINE", text(&timeline["timeline"]))])
-            .unwrap_err()
-            .contains("--force deletes it anyway")
+        run(
+            "Verify and delete 2",
+            &[("TIMELINE", text(&timeline["timeline"]))]
+        )
+        .unwrap_err()
+        .contains("--force deletes it anyway")
     );
-    assert!(blocks.next().is_none());
+    page.assert_all_used();
 }

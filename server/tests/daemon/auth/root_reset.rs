@@ -4,6 +4,8 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
+use kelson_launcher::Page;
+
 use super::*;
 
 const DONE: &str = "reset the root password";
@@ -12,11 +14,8 @@ const REFUSED: &str = "refused the request to reset the root password";
 impl Member {
     /// Runs the manual's shell block with `input`. The error is what it prints if it fails.
     fn request_reset(&self, input: &[u8]) -> Result<(), String> {
-        let mut blocks = include_str!("../../../../docs/auth.md").split("```sh\n").skip(1);
-        let block = blocks.find(|block| block.starts_with("kelson reset-root-password"));
-        let (block, _) = block
-            .and_then(|block| block.split_once("```"))
-            .expect("the manual has it");
+        let page = Page::new(include_str!("../../../../docs/auth.md"), "sh");
+        let block = page.block("A lost root password 1");
         let mut shell = Command::new("/bin/sh");
         shell.args(["-euc", block]).env("DATA_DIR", &self.data_dir);
         shell.env("PATH", Path::new(KELSON).parent().expect("a file"));
