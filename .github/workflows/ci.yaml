@@ -19,14 +19,14 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The upgrade tests build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with: {go-version: stable, cache: false}
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: rustup update stable && rustup default stable
       # The tests need root for network namespaces and loop devices.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
@@ -36,7 +36,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: rustup update stable && rustup default stable
@@ -50,12 +50,12 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with: {go-version: stable, cache: false}
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
       - name: Check the tag and the settings
         run: |
           test "v$(sed -n 's/^version: //p' deploy/helm/Chart.yaml)" = "$GITHUB_REF_NAME"
@@ -73,7 +73,7 @@ jobs:
           sed -i "s|^  repository: kelson$|  repository: $IMAGE|" deploy/helm/values.yaml
           helm package deploy/helm --destination target/dist
           cd target/dist && sha256sum kelson-*.tgz >> SHA256SUMS
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with: {name: dist, path: target/dist, if-no-files-found: error}
 
   # It runs on another machine, and only uploads what was built.
@@ -85,11 +85,11 @@ jobs:
       contents: write
       packages: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: azure/setup-helm@v4
-      - uses: actions/download-artifact@v4
+      - uses: azure/setup-helm@v5
+      - uses: actions/download-artifact@v8
         with: {name: dist, path: target/dist}
       - run: sudo apt-get update && sudo apt-get install --yes skopeo
       - name: Publish

@@ -34,15 +34,15 @@ def run(*command: str | Path) -> None:
     subprocess.run(command, check=True, env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"})
 
 
-def mirror() -> str:
-    """Returns DEBIAN_MIRROR, or else the mirror that this machine's apt uses."""
+def mirror() -> list[str]:
+    """Returns DEBIAN_MIRROR, or else the mirror that this machine's apt uses. Without either, debootstrap uses its default."""
     query = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
-    return os.environ.get("DEBIAN_MIRROR") or subprocess.check_output(query, text=True).split()[0]
+    return (os.environ.get("DEBIAN_MIRROR") or subprocess.check_output(query, text=True)).split()[:1]
 
 
 def install_debian(root: Path) -> None:
     base = "--include=systemd-sysv,udev,dbus,kmod,iproute2,procps,ca-certificates"
-    run("debootstrap", "--variant=minbase", base, RELEASE, root, mirror())
+    run("debootstrap", "--variant=minbase", base, RELEASE, root, *mirror())
     # The chroot reaches the mirror as this machine does.
     shutil.copy("/etc/hosts", root / "etc/hosts")
     validity = subprocess.check_output(["apt-config", "dump", "Acquire::Check-Valid-Until", "Acquire::Check-Date"])

@@ -137,6 +137,18 @@ mod tests {
     }
 
     #[test]
+    fn the_weekly_workflow_has_every_step() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../.github/workflows/long.yaml");
+        let workflow = std::fs::read_to_string(path).unwrap();
+        let (_, matrix) = workflow.split_once(" step:\n").unwrap();
+        let names: Vec<_> = matrix
+            .lines()
+            .map_while(|line| line.trim().strip_prefix("- "))
+            .collect();
+        assert_eq!(names, selected("").unwrap());
+    }
+
+    #[test]
     fn a_selection_that_would_run_nothing_is_an_error() {
         for line in ["--only simulation", "--only", "--only sim --skip sim", "sim"] {
             assert!(selected(line).is_err(), "{line}");

@@ -1,0 +1,74 @@
+# Runs each step of `cargo xtask long` once a week, on a runner of its own.
+name: Long suites
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    # `counts` depends on the compiler that recorded its figures, and `waits` on a quiet machine. Their failure does not fail the run.
+    continue-on-error: ${{ matrix.step == 'counts' || matrix.step == 'waits' }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # A test in xtask/src/long/mod.rs compares this list with the steps.
+        step:
+          - semver
+          - macos
+          - embed
+          - counts
+          - waits
+          - production
+          - large
+          - storage
+          - properties
+          - sim
+          - cluster
+          - procedures
+          - upgrade
+          - old-etcd
+          - kubernetes
+          - first-light
+          - quotas
+          - informers
+          - kubeadm
+          - helm
+          - guest
+          - mixin
+          - clients
+          - etcd-tests
+          - process
+          - outages
+          - power-cut
+          - mutants
+          - fuzz
+    env:
+      STEP: ${{ matrix.step }}
+      # These two keep the builds within a runner's disk.
+      CARGO_INCREMENTAL: "0"
+      CARGO_PROFILE_DEV_DEBUG: "false"
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The steps look up earlier releases in the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with: {go-version: stable, cache: false}
+      - uses: mamba-org/setup-micromamba@v3
+      - name: Install the tools
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes debian-archive-keyring dnsmasq-base faketime haproxy nftables python3-venv strace valgrind
+          rustup update stable && rustup default stable
+      - if: matrix.step == 'semver'
+        run: cargo install --locked cargo-semver-checks
+      # Many steps need root for network namespaces and loop devices.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask long --only "$STEP"
