@@ -136,7 +136,7 @@ fn compare_and_everything_take_the_same_flags() {
     parsed!(Subcommand::Compare(compare) = &lines[0]);
     parsed!(Subcommand::Everything { plan, time } = &lines[1]);
     assert_eq!(
-        (compare.is_abridged, plan.goals_only, time),
+        (compare.is_abridged, plan.is_abridged, time),
         (false, true, secs(3000))
     );
     for plan in [compare, plan] {
