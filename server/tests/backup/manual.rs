@@ -1,12 +1,11 @@
 //! Runs every shell block of `docs/backup.md` and `docs/migration.md`, in order, on a cluster of three. One
 //! member has a separate WAL directory. Each step that changes a member is done twice.
 
-use std::collections::VecDeque;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use kelson_launcher::{Member, command_in, eventually, outcome};
+use kelson_launcher::{Member, Page, command_in, eventually, outcome};
 
 use crate::backup::data::{Client, state};
 use crate::backup::leave::cluster_id;
@@ -15,61 +14,54 @@ use crate::backup::shadow_process::{EQUAL, Shadow};
 use crate::backup::short_move::TAKEN;
 use crate::backup::tools::{etcd, kelson, number_after, shell};
 
-/// The directories of the machine that the blocks for systemd change.
+/// The directories of the machine that `kelson-move` changes.
 const SYSTEM_PATHS: [&str; 3] = ["/var/lib/kelson", "/etc/kelson", "/etc/systemd/system"];
 
-/// Stands in for systemd: it names and signals etcd's process, and prints the other commands.
+/// Stands in for systemd: it names and signals etcd's process. `server/tests/manual/move_script.py` tests the rest of `kelson-move`.
 const SYSTEMCTL: &str = r#"case $* in
-  *MainPID*) if [ -e "$NAME.stopped" ]; then echo 0; else echo "$PID"; fi; exit ;;
-  *User*) exit ;;
+  *LoadState*) echo loaded ;;
+  *"MainPID etcd") if [ -e "$NAME.stopped" ]; then echo 0; else echo "$PID"; fi ;;
+  *MainPID*) echo 0 ;;
   "stop --no-block etcd") [ -e "$NAME.stopped" ] || kill -TERM "$PID" ;;
   kill*) [ -e "$NAME.stopped" ] || kill -KILL "$PID" ;;
   "stop etcd") touch "$NAME.stopped"; sleep 0.2 ;;
 esac
-echo "$1"
 "#;
 
-/// The shell blocks of a page that have yet to run.
-struct Page {
-    blocks: VecDeque<&'static str>,
+/// The shell blocks of a page, and the variables that the operator chooses while following them.
+struct Runbook {
+    page: Page,
     /// The value of `$REVISION`.
     revision: i64,
     /// The value of `$NEW_REVISION`.
     new_revision: i64,
 }
 
-impl Page {
-    fn new(text: &'static str) -> Self {
-        let blocks = text
-            .split("```sh\n")
-            .skip(1)
-            .map(|rest| rest.split_once("```").expect("a closed block").0);
+impl Runbook {
+    fn new(text: &str) -> Self {
         Self {
-            blocks: blocks.collect(),
+            page: Page::new(text, "sh"),
             revision: 0,
             new_revision: 0,
         }
     }
 
-    /// Runs the next block, which must contain `words`, for each of `members`. Returns the output.
-    fn run(&mut self, words: &str, members: &[Member]) -> String {
-        let block = self.blocks.pop_front().expect("another block");
-        assert!(block.contains(words), "{block}");
-        self.run_block(block, members)
+    /// Runs the block `name` for each of `members`. Returns the output.
+    fn run(&self, name: &str, members: &[Member]) -> String {
+        self.run_block(self.page.block(name), members)
     }
 
-    /// As [`Page::run`], and then runs the block again.
-    fn run_twice(&mut self, words: &str, members: &[Member]) -> String {
-        let block = *self.blocks.front().expect("another block");
-        let output = self.run(words, members);
-        self.run_block(block, members);
+    /// Runs the block `name` twice for each of `members`. Returns the first output.
+    fn run_twice(&self, name: &str, members: &[Member]) -> String {
+        let output = self.run(name, members);
+        self.run(name, members);
         output
     }
 
-    /// Sets `$NEW_REVISION` by running `block`, which has a resolution of 1 s.
-    async fn choose_revision(&mut self, block: &str, members: &[Member]) {
+    /// Sets `$NEW_REVISION` by the manual's command, which has a resolution of 1 s.
+    async fn choose_revision(&mut self, members: &[Member]) {
         let later = eventually("a later revision", async || {
-            let revision = number_after(&self.run_block(block, &members[..1]), "");
+            let revision = number_after(&self.run("Restore a cluster 1", &members[..1]), "");
             (revision > self.new_revision).then_some(revision)
         });
         self.new_revision = later.await;
@@ -93,17 +85,12 @@ impl Page {
         );
         let own = |extension| member.scratch.join(&member.name).with_extension(extension);
         let mut shell = command_in(Path::new("sh"), &member.scratch);
-        // Each member has a root directory of its own for the paths that the blocks for systemd name.
-        let moved =
-            |block: String, path: &str| block.replace(path, &format!("{}{path}", own("root").display()));
-        let block = SYSTEM_PATHS.into_iter().fold(block.to_owned(), moved);
         shell
-            .args(["-euc", &block])
+            .args(["-euc", block])
             .envs([
                 ("DATA_DIR", member.data_dir.clone()),
                 ("WAL_DIR", member.wal_dir.clone().unwrap_or_default()),
                 ("SHADOW_DIR", own("shadow")),
-                ("UNIT", own("service")),
                 ("MANIFEST", own("yaml")),
             ])
             .envs([
@@ -127,26 +114,33 @@ impl Page {
     }
 }
 
-/// Runs the block for systemd with stand-ins, and starts `member` as Kelson's unit then says.
-async fn move_under_systemd(page: &Page, block: &str, member: &mut Member) {
+/// Installs `kelson-move` and the stand-ins for `member`, which gets a root directory of its own for [`SYSTEM_PATHS`].
+fn install_script(member: &Member) {
     let root = member.scratch.join(&member.name).with_extension("root");
-    let directories = SYSTEM_PATHS.map(|path| format!("{}{path}", root.display()));
-    shell(
-        &member.scratch,
-        &format!("mkdir -p bin {}", directories.join(" ")),
-    );
-    for (name, script) in [("systemctl", SYSTEMCTL), ("chown", ""), ("runuser", "")] {
-        fs::write(
-            member.scratch.join("bin").join(name),
-            format!("#!/bin/sh\n{script}"),
-        )
-        .expect("writable");
+    let mut script = include_str!("../../../deploy/systemd/kelson-move").to_owned();
+    for path in SYSTEM_PATHS {
+        let own = format!("{}{path}", root.display());
+        fs::create_dir_all(&own).expect("writable");
+        script = script.replace(path, &own);
+    }
+    fs::write(root.join("kelson-move"), script).expect("writable");
+    let programs = member.scratch.join("bin");
+    fs::create_dir_all(&programs).expect("writable");
+    for (name, script) in [
+        ("kelson-move", r#"exec bash "$NAME.root/kelson-move" "$@""#),
+        ("systemctl", SYSTEMCTL),
+        ("chown", ""),
+        ("runuser", r#"shift 3; exec "$@""#),
+    ] {
+        fs::write(programs.join(name), format!("#!/bin/sh\n{script}")).expect("writable");
     }
     shell(&member.scratch, "chmod +x bin/*");
-    for _ in 0..2 {
-        let commands = page.run_block(block, std::slice::from_ref(member));
-        assert_eq!(commands, "daemon-reload\nenable\nstop\nkill\nstop\nstart\n");
-    }
+}
+
+/// Runs the block for systemd, and starts `member` as Kelson's unit then says.
+async fn move_under_systemd(runbook: &Runbook, member: &mut Member) {
+    let root = member.scratch.join(&member.name).with_extension("root");
+    runbook.run_twice("Move to Kelson 3", std::slice::from_ref(member));
     member.ended().await;
     assert!(!member.data_dir.join("member").exists());
     let drop_in = fs::read_to_string(root.join("etc/systemd/system/kelson.service.d/from-etcd.conf"))
@@ -157,23 +151,21 @@ async fn move_under_systemd(page: &Page, block: &str, member: &mut Member) {
         .expect("a command line");
     // The launcher appends its own flags, which this script ignores.
     let script = format!(
-        "set -a; . {}/kelson.env; exec {}{line}",
-        directories[1],
+        "set -a; . {}/etc/kelson/kelson.env; exec {}{line}",
+        root.display(),
         kelson().display()
     );
     member.start_with(command_in(Path::new("sh"), &member.scratch).args(["-ec", &script]));
 }
 
 /// Runs the block for kubeadm on its manifest, and starts `member` with the flag that it has gained.
-fn move_under_kubelet(page: &Page, block: &str, member: &mut Member) {
+fn move_under_kubelet(runbook: &Runbook, member: &mut Member) {
     let path = member.scratch.join(&member.name).with_extension("yaml");
     let data_dir = format!("--data-dir={}", member.data_dir.display());
     let before = include_str!("../../../deploy/kubernetes/static-pod.yaml")
         .replace("--data-dir=/var/lib/etcd", &data_dir);
     fs::write(&path, &before).expect("writable");
-    for _ in 0..2 {
-        page.run_block(block, std::slice::from_ref(member));
-    }
+    runbook.run_twice("Move to Kelson 4", std::slice::from_ref(member));
     let after = fs::read_to_string(path).expect("a manifest");
     let changed: Vec<&str> = after
         .lines()
@@ -198,7 +190,7 @@ async fn stop_all(members: &mut [Member]) {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn back_up_and_restore() {
-    let mut page = Page::new(include_str!("../../../docs/backup.md"));
+    let mut runbook = Runbook::new(include_str!("../../../docs/backup.md"));
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     members[0].wal_dir = Some(scratch.path().join("wal"));
@@ -206,12 +198,15 @@ async fn back_up_and_restore() {
     let client = Client::of(&members[0]).await;
     client.fill(1).await;
     let saved = client.keys_at(0).await;
-    assert!(page.run("snapshot save", &members[1..2]).contains("TOTAL KEYS"));
+    assert!(
+        runbook
+            .run("Take a snapshot 1", &members[1..2])
+            .contains("TOTAL KEYS")
+    );
     client.put("after", b"the backup", 0).await;
     stop_all(&mut members).await;
-    let clock = page.blocks.pop_front().unwrap();
-    page.choose_revision(clock, &members).await;
-    page.run_twice("snapshot restore", &members);
+    runbook.choose_revision(&members).await;
+    runbook.run_twice("Restore a cluster 2", &members);
     start_all(&mut members, &kelson(), &[]).await;
     let client = Client::of(&members[0]).await;
     assert_eq!(client.keys_at(0).await, saved);
@@ -223,15 +218,15 @@ async fn back_up_and_restore() {
     }
     let mut seen = client.delete_prefix("/registry/").await;
     assert!(
-        page.run("snapshot history", &members[..1])
+        runbook
+            .run("Restore to a revision 1", &members[..1])
             .contains(&format!("{seen}\tDELETE"))
     );
-    let rollback = page.blocks.pop_front().unwrap();
     for (revision, wanted) in tries {
         stop_all(&mut members).await;
-        page.revision = revision;
-        page.choose_revision(clock, &members).await;
-        page.run_block(rollback, &members);
+        runbook.revision = revision;
+        runbook.choose_revision(&members).await;
+        runbook.run("Restore to a revision 2", &members);
         start_all(&mut members, &kelson(), &[]).await;
         for member in &members {
             let restored = state(member).await;
@@ -244,45 +239,48 @@ async fn back_up_and_restore() {
     }
 
     stop_all(&mut members).await;
-    let exported = page.run("snapshot export", &members);
+    let exported = runbook.run("Export from a stopped member 1", &members);
     assert!(exported.contains(&format!("revision {seen}")) && !exported.contains("warning"));
-    let kept = page.run("member.replaced", &members);
+    let kept = runbook.run("Files that were set aside 1", &members);
     assert!(kept.matches("exported revision").count() == 3 && !kept.contains("warning"));
-    assert!(page.blocks.is_empty());
+    runbook.page.assert_all_used();
 }
 
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn move_from_etcd_and_back() {
-    let mut page = Page::new(include_str!("../../../docs/migration.md"));
+    let mut runbook = Runbook::new(include_str!("../../../docs/migration.md"));
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     members[0].wal_dir = Some(scratch.path().join("wal"));
     start_all(&mut members, &etcd("etcd"), &[]).await;
     Client::of(&members[0]).await.fill(1).await;
     let original = state(&members[0]).await;
-    page.revision = original.revision;
+    runbook.revision = original.revision;
     let hash = original.hash_kv.to_string();
     assert_eq!(
-        page.run("check-adoption", &members)
+        runbook
+            .run("Before you start 1", &members)
             .matches("free space: ok")
             .count(),
         3
     );
-    let block = format!("exec {}", page.blocks.pop_front().unwrap());
+    let block = format!("exec {}", runbook.page.block("Before you start 2"));
     let shadows = members
         .each_ref()
-        .map(|member| Shadow::spawn(member, &mut page.shell(&block, member)));
-    assert!(page.run("snapshot save", &members[..1]).contains(&hash));
+        .map(|member| Shadow::spawn(member, &mut runbook.shell(&block, member)));
+    members[..2].iter().for_each(install_script);
+    let checked = runbook.run("Before you start 3", &members[..2]);
+    assert_eq!(checked.matches("The checks passed").count(), 2);
+    assert!(runbook.run("Move to Kelson 1", &members[..1]).contains(&hash));
     for mut shadow in shadows {
         shadow.prints(EQUAL).await;
         shadow.stop().await;
     }
-    page.run_twice("$SHADOW_DIR", &members);
-    let [systemd, kubeadm] = [(); 2].map(|()| page.blocks.pop_front().unwrap());
-    move_under_systemd(&page, systemd, &mut members[0]).await;
-    move_under_systemd(&page, systemd, &mut members[1]).await;
-    move_under_kubelet(&page, kubeadm, &mut members[2]);
+    runbook.run_twice("Move to Kelson 2", &members);
+    move_under_systemd(&runbook, &mut members[0]).await;
+    move_under_systemd(&runbook, &mut members[1]).await;
+    move_under_kubelet(&runbook, &mut members[2]);
     for member in &members {
         member.ready().await;
         assert!(member.log().contains(TAKEN));
@@ -292,7 +290,10 @@ async fn move_from_etcd_and_back() {
         .put("written", b"to Kelson", 0)
         .await;
     assert_eq!(
-        page.run("endpoint health", &members[..1]).matches(&hash).count(),
+        runbook
+            .run("Move to Kelson 5", &members[..1])
+            .matches(&hash)
+            .count(),
         3
     );
 
@@ -300,8 +301,7 @@ async fn move_from_etcd_and_back() {
     Client::of(&members[1]).await.put("missed", b"by one", 0).await;
     let latest = state(&members[1]).await;
     stop_all(&mut members[1..]).await;
-    page.run_twice("disable --now kelson", &members[..2]);
-    shell(scratch.path(), "mkdir copy; cp -a m0 m1 m2 wal copy");
+    shell(scratch.path(), "mkdir copy; cp -a m0 m1 *.root m2 wal copy");
     let ids = |output: &str| -> Vec<_> {
         output
             .lines()
@@ -309,28 +309,35 @@ async fn move_from_etcd_and_back() {
             .map(cluster_id)
             .collect()
     };
-    let output = page.run_twice("kelson leave", &members);
+    let mut output = runbook.run_twice("Go back to etcd 1", &members[..2]);
+    output += &runbook.run_twice("Go back to etcd 2", &members[2..]);
     assert_ne!(ids(&output)[0], ids(&output)[1]);
     let positions = output.split("last entry").skip(1);
     let positions = positions.map(|text| ["term ", "index "].map(|word| number_after(text, word)));
     let (_, newest) = positions.zip(0..).max().unwrap();
-    page.run("snapshot export", &members[newest..=newest]);
-    let ids = ids(&page.run_twice("leave newest.db", &members));
+    runbook.run("Go back to etcd 3", &members[newest..=newest]);
+    let ids = ids(&runbook.run_twice("Go back to etcd 4", &members));
     assert!(ids.len() == 3 && ids.iter().all(|id| *id == ids[0]));
-    page.run_twice("systemctl", &members[..2]);
-    page.run_twice("$MANIFEST", &members[2..]);
+    let guard = scratch
+        .path()
+        .join("m0.root/etc/systemd/system/etcd.service.d/kelson.conf");
+    assert!(guard.exists());
+    runbook.run_twice("Go back to etcd 5", &members[..2]);
+    runbook.run_twice("Go back to etcd 6", &members[2..]);
     let read = |name: &str| fs::read_to_string(scratch.path().join(name)).unwrap();
-    assert!(!scratch.path().join("m0.service.d/kelson.conf").exists());
+    assert!(!guard.exists());
     assert!(!read("m2.yaml").contains("kelson:new") && !read("m2.yaml").contains("shadow"));
     start_all(&mut members, &etcd("etcd"), &[]).await;
     assert_eq!(state(&members[0]).await, latest);
 
     members.iter_mut().for_each(Member::kill);
-    shell(scratch.path(), "rm -r m0 m1 m2 wal; mv copy/* .");
-    page.run_twice("--undo", &members);
+    shell(scratch.path(), "rm -r m0 m1 *.root m2 wal; mv copy/* .");
+    runbook.run_twice("Undo the adoption 1", &members[2..]);
+    runbook.run_twice("Undo the adoption 2", &members[..2]);
+    runbook.run("Go back to etcd 5", &members[..2]);
     start_all(&mut members, &etcd("etcd"), &[]).await;
     assert_eq!(state(&members[0]).await, original);
-    assert!(page.blocks.is_empty());
+    runbook.page.assert_all_used();
 }
 
 /// Operators' runbooks have the steps of release 0.3.0's manual, which move the directories by hand.
@@ -347,17 +354,17 @@ async fn the_steps_of_older_manuals_keep_working() {
           mv "$WAL_DIR" "$WAL_DIR.kelson"
           mv "$WAL_DIR.kelson/wal.etcd" "$WAL_DIR"
         fi"#;
-    let (mut page, scratch) = (Page::new(""), tempfile::tempdir().unwrap());
+    let (mut runbook, scratch) = (Runbook::new(""), tempfile::tempdir().unwrap());
     let mut members = cluster::<3>(scratch.path(), "m");
     members[0].wal_dir = Some(scratch.path().join("wal"));
     start_all(&mut members, &kelson(), &[]).await;
     Client::of(&members[0]).await.fill(1).await;
     let saved = state(&members[0]).await;
-    page.run_block("etcdctl snapshot save s.db", &members[..1]);
+    runbook.run_block("etcdctl snapshot save s.db", &members[..1]);
     let mut step = async |block: &str, program: &Path| {
         members.iter_mut().for_each(Member::kill);
-        page.new_revision = number_after(&page.run_block("date +%s%6N", &members[..1]), "");
-        page.run_block(block, &members);
+        runbook.new_revision = number_after(&runbook.run_block("date +%s%6N", &members[..1]), "");
+        runbook.run_block(block, &members);
         start_all(&mut members, program, &[]).await;
         state(&members[0]).await
     };
