@@ -1,12 +1,16 @@
 """The move from Debian's etcd package, an update and a purge of that package, and the way back: docs/migration.md."""
 
 from guest import Guest
-from manual import block
+from pages import blocks
 
-VARIABLES = """export DATA_DIR=/var/lib/etcd/default WAL_DIR= UNIT=/etc/systemd/system/etcd.service
+VARIABLES = """export DATA_DIR=/var/lib/etcd/default WAL_DIR=
 export ETCDCTL_DIAL_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s
 """
 INSTALL_ETCD = "dpkg --install /opt/etcd/etcd-server_*.deb"
+# A flag and a variable that systemd reads back only if kelson-move quotes them correctly.
+QUOTED_SETTINGS = """DAEMON_ARGS='"--initial-cluster-token=a $b"'
+ETCD_HOST_WHITELIST="*,it's"
+"""
 
 
 class Member:
@@ -16,8 +20,8 @@ class Member:
         self.guest = guest
         self.keys: list[str] = []
 
-    def follow(self, text: str) -> None:
-        self.guest.run(VARIABLES + block("migration.md", text))
+    def follow(self, block: str) -> str:
+        return self.guest.run(VARIABLES + blocks("migration.md")[block])
 
     def check(self, step: str, unit: str) -> None:
         """Checks that `unit` alone serves every key that was written, and writes one more."""
@@ -34,11 +38,16 @@ def run(guest: Guest) -> None:
     guest.run(f"install /input/etcdctl /usr/local/bin; {INSTALL_ETCD}; dpkg --install /input/kelson.deb")
     exposure = guest.run("systemd-analyze security --threshold=30 kelson.service | tail -n 1; test ${PIPESTATUS[0]} = 0")
     print(exposure.strip())
+    guest.run(f"cat >> /etc/default/etcd << 'END'\n{QUOTED_SETTINGS}\nEND\nsystemctl restart etcd")
     member.check("installed", "etcd")
 
+    assert "The checks passed" in member.follow("Before you start 3")
+    member.check("checked", "etcd")
     for _ in range(2):
-        member.follow("from-etcd.conf\n  # While this file exists")
+        member.follow("Move to Kelson 3")
     member.check("moved", "kelson")
+    settings = guest.run("cd /proc/$(systemctl show --value --property MainPID kelson); cat cmdline environ").split("\0")
+    assert {"--initial-cluster-token=a $b", "ETCD_HOST_WHITELIST=*,it's"} <= set(settings), settings
     # To dpkg, installing the same version again is an update.
     guest.run(INSTALL_ETCD)
     member.check("updated", "kelson")
@@ -51,6 +60,7 @@ def run(guest: Guest) -> None:
 
     guest.run(INSTALL_ETCD)
     member.check("reinstalled", "kelson")
-    for text in ("systemctl disable --now kelson", "kelson leave --data-dir \"$DATA_DIR\" --wal-dir \"$WAL_DIR\"\n", "OWNER="):
-        member.follow(text)
+    for block in ("Go back to etcd 1", "Go back to etcd 5"):
+        member.follow(block)
+        member.follow(block)
     member.check("left", "etcd")

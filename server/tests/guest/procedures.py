@@ -19,7 +19,7 @@ import disk
 import move
 import production
 from guest import Guest
-from manual import ROOT
+from pages import ROOT
 
 PARTS = {"move": move.run, "production": production.run, "compose": compose.run}
 DIRECTORY = ROOT / "target/guest"

@@ -8,7 +8,7 @@ import shlex
 import time
 
 from guest import Guest
-from manual import blocks
+from pages import blocks
 
 ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 # What the page tells the reader to do in a later shell.
@@ -64,7 +64,7 @@ def start_machines(guest: Guest) -> None:
 
 
 def start_bucket(guest: Guest) -> None:
-    user, password = re.search(r"AWS_ACCESS_KEY_ID=(\S+) AWS_SECRET_ACCESS_KEY=(\S+)", "".join(blocks("production.md"))).groups()
+    user, password = re.search(r"AWS_ACCESS_KEY_ID=(\S+) AWS_SECRET_ACCESS_KEY=(\S+)", "".join(blocks("production.md").values())).groups()
     variables = f"HOME=/srv/minio MINIO_ROOT_USER={user} MINIO_ROOT_PASSWORD={password} MINIO_UPDATE=off MINIO_BROWSER=off"
     server = "/input/minio server /srv/minio/data --certs-dir /srv/minio/certs --address 10.0.0.200:443"
     guest.run(f"systemd-run --quiet --unit minio env {variables} {server}")
@@ -76,7 +76,9 @@ def follow_the_page(guest: Guest) -> None:
     for address in ADDRESSES:
         guest.run(on_machine(address, "dpkg --install /input/kelson.deb"))
     outputs = []
-    for script in blocks("production.md")[1:]:
+    scripts = blocks("production.md")
+    del scripts["Install 1"]
+    for script in scripts.values():
         if script.startswith("# On each machine"):
             outputs += [guest.run(on_machine(address, script)) for address in ADDRESSES]
         else:

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from cluster import hook_log, start_control_plane
 from kubelet import Kubelet, shell
-from manual import blocks
+from manual import BLOCKS
 
 __all__ = ["hook_log", "start_control_plane"]
 
@@ -60,9 +60,9 @@ def main() -> None:
         if not all(list(pool.map(passes, names))):
             sys.exit(1)
         blocks_run = set(record.read().splitlines())
-    if names == SCENARIOS and (missing := blocks().keys() - blocks_run):
+    if names == SCENARIOS and (missing := BLOCKS.keys() - blocks_run):
         sys.exit(f"no scenario runs these blocks of docs/helm.md: {sorted(missing)}")
-    return print(f"passed: {', '.join(names)}; ran {len(blocks_run)} of the {len(blocks())} command blocks of docs/helm.md")
+    return print(f"passed: {', '.join(names)}; ran {len(blocks_run)} of the {len(BLOCKS)} command blocks of docs/helm.md")
 
 
 if __name__ == "__main__":

@@ -18,20 +18,12 @@ import time
 from pathlib import Path
 
 from machines import ROOT, Machine, create_network, eventually
+from pages import blocks
 
 PAGES = {name: (ROOT / "docs" / name).read_text() for name in ("production.md", "recovery.md")}
+BLOCKS = blocks(*PAGES)
 # A value that must appear in no file of a member or of the bucket. It is too short to be compressed.
 SECRET = "Rt5+Yb8Lc3_hG6sD"
-
-
-def blocks() -> dict[str, str]:
-    """Returns each block by its heading and its number below that heading, as in `Replace a member 2`."""
-    found, heading, number = {}, "", 0
-    for title, script in re.findall(r"^#+ (?:\d\. )?([^\n]+)$|^```sh\n(.*?)^```$", "".join(PAGES.values()), re.MULTILINE | re.DOTALL):
-        heading, number = (title, 0) if title else (heading, number + 1)
-        if script:
-            found[f"{heading} {number}"] = script
-    return found
 
 
 def expect(text: str, output: str) -> None:
@@ -51,12 +43,12 @@ class Site:
         create_network(PAGES["production.md"])
         self.machines = [Machine(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3)]
         self.workstation = Machine("workstation", "10.0.0.100")
-        self.unused = set(blocks())
+        self.unused = set(BLOCKS)
         self.written: dict[str, str] = {}
 
     def follow(self, name: str, *chosen: Machine) -> str:
         """Runs a block where its first line says. `chosen` are the machines for a block that leaves the choice open."""
-        script = blocks()[name]
+        script = BLOCKS[name]
         self.unused.discard(name)
         places = {"# On the workstation": [self.workstation], "# On each machine": self.machines}.get(script.splitlines()[0])
         assert bool(places) != bool(chosen), f"{name} does not run where the test expects"
@@ -69,8 +61,8 @@ class Site:
 
     def doctor_reports(self, text: str) -> None:
         """Waits until the first block of the recovery page reports the fault that the page quotes as `text`."""
-        eventually(text, lambda: text in self.workstation.attempt(blocks()["Recovery 1"])[1])
-        expect_quoted(text, self.fails(blocks()["Recovery 1"]))
+        eventually(text, lambda: text in self.workstation.attempt(BLOCKS["Recovery 1"])[1])
+        expect_quoted(text, self.fails(BLOCKS["Recovery 1"]))
 
     def put(self, key: str, value: str = SECRET) -> None:
         self.workstation.run(f"etcdctl put /app/{key} {value}")
@@ -148,7 +140,7 @@ def add_again(site: Site, machine: Machine, *, is_second: bool = False) -> None:
     site.workstation.run(f"NAME={machine.name} ADDRESS={machine.address}")
 
     def is_added() -> bool:
-        status, output = site.workstation.attempt(blocks()["Replace a member 4"])
+        status, output = site.workstation.attempt(BLOCKS["Replace a member 4"])
         if status:
             expect_quoted("unhealthy cluster", output)
         return not status
@@ -156,7 +148,7 @@ def add_again(site: Site, machine: Machine, *, is_second: bool = False) -> None:
     eventually("the addition", is_added)
     site.unused.discard("Replace a member 4")
     if is_second:
-        expect_quoted("not enough started members", site.fails(blocks()["Replace a member 4"]))
+        expect_quoted("not enough started members", site.fails(BLOCKS["Replace a member 4"]))
     site.follow("Replace a member 5", machine)
 
 
@@ -172,10 +164,10 @@ def lose_a_member(site: Site) -> None:
     for _ in range(2):
         site.follow("Replace a member 2", lost)
     assert lost.run("sed -i /WAL_DIR/d /etc/kelson/kelson.env; find /var/lib/wal -type f") == "/var/lib/wal/wal.old/log\n"
-    expect("ADDRESS", site.fails(f"NAME=m3; unset ADDRESS\n{blocks()['Replace a member 4']}"))
+    expect("ADDRESS", site.fails(f"NAME=m3; unset ADDRESS\n{BLOCKS['Replace a member 4']}"))
     site.workstation.run(f"ADDRESS={lost.address}")
     site.follow("Replace a member 3")
-    expect_quoted("bad member ID", site.fails(blocks()["Replace a member 3"]))
+    expect_quoted("bad member ID", site.fails(BLOCKS["Replace a member 3"]))
     add_again(site, lost)
 
 
@@ -260,7 +252,7 @@ def run_inside() -> None:
         site.check()
         print(f"{procedure.__name__}: ok, {time.monotonic() - start:.0f} s")
     assert not site.unused, f"no procedure runs these blocks: {sorted(site.unused)}"
-    print(f"ran all {len(blocks())} command blocks of {' and '.join(PAGES)}")
+    print(f"ran all {len(BLOCKS)} command blocks of {' and '.join(PAGES)}")
 
 
 def main() -> None:

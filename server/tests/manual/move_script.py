@@ -1,0 +1,218 @@
+#!/usr/bin/env python3
+"""Tests deploy/systemd/kelson-move with a real etcd, Kelson, users and mounts: its refusals, and an interruption before each change.
+
+    KELSON=<binary> [KELSON_ETCD_DIR=target/peers] move_script.py
+
+It needs root, and runs in network, mount and process namespaces of its own. A stand-in replaces systemd; server/tests/guest has the
+real one.
+"""
+
+import itertools
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from machines import eventually
+from pages import ROOT
+
+# Runs both units as their users. /run/UNIT holds the pid of a running unit.
+SYSTEMCTL = r"""#!/bin/bash
+unit=${!#}
+pid=$(cat "/run/$unit" 2> /dev/null) && [ -e "/proc/$pid/exe" ] || pid=0
+signal() { [ "$pid" = 0 ] || kill "-$1" "$pid"; }
+stop() { signal TERM; while [ -e "/proc/$pid/exe" ]; do sleep 0.05; done; }
+start() {
+  [ "$pid" = 0 ] || return 0
+  env -i PATH=/run/bin:/usr/bin setsid sh -ac "$1; exec setpriv --reuid $unit --regid $unit --clear-groups $2" >> /run/log 2>&1 9<&- &
+  echo $! > "/run/$unit"
+}
+case $* in
+  "show --property LoadState "*) [[ $unit =~ ^(etcd|kelson)$ ]] && echo LoadState=loaded || echo LoadState=not-found ;;
+  "show --property MainPID "*) echo "MainPID=$pid" ;;
+  "show --property ActiveState etcd") [[ $pid = 0 || -e /run/stopping.$pid ]] && echo ActiveState=inactive || echo ActiveState=active ;;
+  "show --property User etcd") echo User=etcd ;;
+  "start --no-block etcd") [ -e /etc/systemd/system/etcd.service.d/kelson.conf ] || start ". /etc/etcd.env" "etcd $(cat /etc/etcd.flags)" ;;
+  "start --no-block kelson")
+    command=$(sed -n 's/^ExecStart=kelson/kelson/p' /etc/systemd/system/kelson.service.d/from-etcd.conf)
+    start ". /etc/kelson/kelson.env" "$(. /etc/kelson/kelson.env; echo "${command/\$FLAGS/"$FLAGS"}")" ;;
+  "stop --no-block etcd") touch "/run/stopping.$pid"; signal TERM ;;
+  "kill --signal=KILL etcd") signal KILL ;;
+  "stop etcd") stop ;;
+  "enable --quiet --no-reload kelson") touch /etc/kelson.enabled ;;
+  "disable --quiet --now kelson") rm -f /etc/kelson.enabled; stop ;;
+  daemon-reload) ;;
+  *) echo "the stand-in does not support $*" >&2; exit 1 ;;
+esac
+"""
+# Wraps a program that changes something. It kills the script at the change whose number is in /run/countdown.
+INTERRUPTER = """#!/bin/sh
+if [ "$1" != show ]; then
+  echo $(($(cat /run/countdown) - 1)) > /run/countdown
+  [ "$(cat /run/countdown)" != 0 ] || { kill -KILL $PPID; exit; }
+fi
+PATH=${PATH#*:} exec "${0##*/}" "$@"
+"""
+DATA = "/var/lib/etcd/my data"
+DIRECTORIES = f"--data-dir '{DATA}' --wal-dir /var/lib/wal"
+# A value that breaks any careless quoting, and the same as a word of the shell.
+AWKWARD, AWKWARD_WORD = """it's "a" $(b) `c` \\ %d""", r'''"it's \"a\" \$(b) \`c\` \\ %d"'''
+written: list[str] = []
+
+
+def attempt(script: str) -> tuple[int, str]:
+    done = subprocess.run(["sh", "-ec", script], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    return done.returncode, done.stdout
+
+
+def run(script: str) -> str:
+    status, output = attempt(script)
+    assert status == 0, f"{script}\n{output}"
+    return output
+
+
+def create_machine() -> None:
+    run(f"""ip link set lo up; mkdir -p etc/kelson etc/pam.d lib/etcd lib/wal run/bin run/interrupters
+        cp "$KELSON" run/bin/kelson; cp "$KELSON_ETCD_DIR/etcd" "$KELSON_ETCD_DIR/etcdctl" {ROOT}/deploy/systemd/kelson-move run/bin
+        printf '%s\\n' root:x:0:0::/:/bin/sh etcd:x:901:901::/:/bin/sh kelson:x:902:902::/:/bin/sh > etc/passwd
+        printf '%s\\n' root:x:0: etcd:x:901: kelson:x:902: > etc/group
+        printf '%s required pam_permit.so\\n' auth session > etc/pam.d/runuser
+        echo 127.0.0.1 localhost > etc/hosts; echo '# edited' > etc/kelson/kelson.env
+        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=m -keyout etc/m.key -out etc/m.crt; chmod 644 etc/m.key
+        mount -n --bind etc /etc; mount -n --bind lib /var/lib; mount -n --bind run /run
+        chown etcd: /var/lib/etcd /var/lib/wal""")
+    os.chdir("/")
+    os.environ["PATH"] = "/run/bin:/usr/sbin:/usr/bin"
+    Path("/run/bin/systemctl").write_text(SYSTEMCTL)
+    for program in ("systemctl", "mv", "chown"):
+        Path("/run/interrupters", program).write_text(INTERRUPTER)
+    Path("/etc/etcd.env").write_text(f"ETCD_DATA_DIR='{DATA}' ETCD_WAL_DIR=/var/lib/wal ETCD_INITIAL_CLUSTER_TOKEN={AWKWARD_WORD}")
+    urls = "--listen-client-urls http://127.0.0.1:2379,https://127.0.0.1:2381 --advertise-client-urls http://127.0.0.1:2379"
+    timers = "--heartbeat-interval 20 --election-timeout 200"
+    Path("/etc/etcd.flags").write_text(f"--name {AWKWARD_WORD} {urls} {timers} --cert-file /etc/m.crt --key-file /etc/m.key")
+    # etcd creates its WAL beside the directory, and then renames it.
+    run("chmod +x /run/bin/* /run/interrupters/*; chmod 777 /var/lib; systemctl start --no-block etcd")
+
+
+def serves(unit: str) -> None:
+    """Checks that `unit` alone runs and has every key that was written, and writes one more."""
+    eventually(unit, lambda: attempt("etcdctl get / --command-timeout 1s")[0] == 0)
+    assert [name for name in ("etcd", "kelson") if run(f"systemctl show --property MainPID {name}") != "MainPID=0\n"] == [unit]
+    assert Path("/etc/kelson.enabled").exists() == (unit == "kelson")
+    assert run("etcdctl get --prefix key --keys-only --command-timeout 1m").split() == written
+    written.append(f"key{len(written):03}")
+    run(f"etcdctl put {written[-1]} value --command-timeout 1m")
+
+
+def changes_nothing(arguments: str, text: str, status: int = 1) -> None:
+    state = """find /etc -printf '%p %T@\\n'; find /var/lib -maxdepth 3 -type d -printf '%p %u\\n'
+        systemctl show --property MainPID etcd; systemctl show --property MainPID kelson"""
+    before, result = run(state), attempt(f"kelson-move {arguments}")
+    assert result[0] == status and text in result[1], (arguments, result)
+    assert run(state) == before, arguments
+
+
+def mistakes_are_refused_while_etcd_serves() -> None:
+    serves("etcd")
+    move = f"from-etcd {DIRECTORIES}"
+    changes_nothing(f"{move} --check", "The checks passed", 0)
+    changes_nothing(f"{move} --wal-dir --check", "needs a value", 2)
+    changes_nothing(f"{move} --data-dir=", "--data-dir is missing", 2)
+    changes_nothing(f"{move} --data-dir /var/lib/etcd", "does not keep its data in")
+    changes_nothing(f"{move} --wal-dir ''", "Correct --wal-dir")
+    changes_nothing(f"{move} --unit other", "other.service is not installed")
+    for cause, text, remedy in [
+        ("mkdir -p /var/lib/kelson/member", "hold a member", "rmdir /var/lib/kelson/member"),
+        ("mount -n --bind /var/lib/kelson /var/lib/kelson", "another mount", "umount -n /var/lib/kelson; rmdir /var/lib/kelson"),
+        ("chmod 600 /etc/m.key", "/etc/m.key", "chmod 644 /etc/m.key"),
+        ("systemctl stop etcd", "etcd.service is not running", "systemctl start --no-block etcd"),
+    ]:
+        run(cause)
+        changes_nothing(move, text)
+        run(remedy)
+    serves("etcd")
+
+
+def settings_arrive_unchanged() -> None:
+    run(f"kelson-move from-etcd {DIRECTORIES}")
+    serves("kelson")
+    process = Path("/proc", Path("/run/kelson").read_text().strip())
+    assert AWKWARD in (process / "cmdline").read_text().split("\0")
+    assert f"ETCD_INITIAL_CLUSTER_TOKEN={AWKWARD}" in (process / "environ").read_text().split("\0")
+    assert run("stat -c %a /etc/kelson/kelson.env; cat /etc/kelson/kelson.env.old") == "600\n# edited\n"
+    changes_nothing(f"from-etcd {DIRECTORIES}", "already runs Kelson", 0)
+
+
+def mistakes_are_refused_while_kelson_serves() -> None:
+    back = f"to-etcd {DIRECTORIES}"
+    changes_nothing(f"{back} --check", "The checks passed", 0)
+    changes_nothing(f"{back} -- --undo --check", "must come before", 2)
+    changes_nothing(f"{back} --data-dir /var/lib/etcd", f"etcd's data was in {DATA}")
+    changes_nothing(f"{back} --wal-dir ''", "Correct --wal-dir")
+    changes_nothing(f"start-etcd {DIRECTORIES}", "Run kelson-move to-etcd first")
+
+
+def kelson_returns_after_a_refused_conversion() -> None:
+    status, output = attempt(f"kelson-move to-etcd {DIRECTORIES} -- /no/such/file")
+    assert status == 1 and "to-etcd is incomplete" in output, output
+    changes_nothing(f"start-etcd {DIRECTORIES}", "Run kelson-move to-etcd first")
+    run(f"kelson-move from-etcd {DIRECTORIES}")
+    serves("kelson")
+
+
+def interrupt_and_repeat(command: str, change: int) -> bool:
+    """Kills `command` before its change of that number, and runs it again. Returns whether it made that many changes."""
+    Path("/run/countdown").write_text(str(change))
+    status, output = attempt(f"PATH=/run/interrupters:$PATH exec kelson-move {command} {DIRECTORIES}")
+    assert status in (0, -9), output
+    # A boot at this moment must not start a server without its data.
+    assert Path("/var/lib/kelson/member").exists() or not Path("/etc/kelson.enabled").exists()
+    assert Path(DATA, "member").exists() or Path("/etc/systemd/system/etcd.service.d/kelson.conf").exists()
+    run(f"kelson-move {command} {DIRECTORIES}")
+    return status != 0
+
+
+def every_command_completes_after_an_interruption() -> None:
+    for change in itertools.count(1):
+        interrupted = [interrupt_and_repeat(command, change) for command in ("to-etcd", "start-etcd")]
+        serves("etcd")
+        run(f"rm -rf '{DATA}'/member.* /var/lib/wal/wal.*")
+        interrupted.append(interrupt_and_repeat("from-etcd", change))
+        serves("kelson")
+        if not any(interrupted):
+            assert change > 10, "the interruptions have no effect"
+            return
+
+
+def run_inside() -> None:
+    create_machine()
+    for test in (
+        mistakes_are_refused_while_etcd_serves,
+        settings_arrive_unchanged,
+        mistakes_are_refused_while_kelson_serves,
+        kelson_returns_after_a_refused_conversion,
+        every_command_completes_after_an_interruption,
+    ):
+        try:
+            test()
+        except AssertionError:
+            print(Path("/run/log").read_text()[-3000:])
+            raise
+        print(f"{test.__name__}: ok")
+
+
+def main() -> None:
+    if os.getpid() == 1:
+        return run_inside()
+    if "KELSON" not in os.environ or sys.argv[1:]:
+        sys.exit(__doc__)
+    os.environ.setdefault("KELSON_ETCD_DIR", str(ROOT / "target/peers"))
+    variables = {name: str(Path(os.environ[name]).resolve()) for name in ("KELSON", "KELSON_ETCD_DIR")}
+    command = ["unshare", "-nmpf", "--mount-proc", "--kill-child", sys.executable, "-uB", Path(__file__).resolve()]
+    with tempfile.TemporaryDirectory(prefix="kelson-move-") as scratch:
+        sys.exit(subprocess.run(command, cwd=scratch, env=variables | {"PATH": os.environ["PATH"]}, umask=0o022, check=False).returncode)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,21 @@
+"""Finds the shell blocks of the manual, so that tests run them as they are written. The guest's and the chart's tests link to this file."""
+
+import re
+import textwrap
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+HEADING_OR_BLOCK = re.compile(r"^#+ (?:\d\. )?([^\n]+)$|^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
+
+
+def blocks(*pages: str) -> dict[str, str]:
+    """Returns each shell block of `pages` by its heading and its number below that heading, as in `Replace a member 2`."""
+    found, heading, number = {}, "", 0
+    for title, language, script in HEADING_OR_BLOCK.findall("".join((ROOT / "docs" / page).read_text() for page in pages)):
+        if title:
+            heading, number = title, 0
+        elif language == "sh":
+            number += 1
+            assert f"{heading} {number}" not in found, f"two headings are called {heading}"
+            found[f"{heading} {number}"] = textwrap.dedent(script)
+    return found
