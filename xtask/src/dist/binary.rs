@@ -10,6 +10,9 @@ use super::architecture::Architecture;
 use super::tree::read;
 use crate::commands::succeed;
 
+/// The file in the workspace's root with the licenses of the crates in the server. `.ci/notices` generates it.
+pub const CRATE_NOTICES: &str = "THIRD-PARTY-NOTICES";
+
 /// A server binary that runs on this machine, if need be under an emulator.
 pub struct Binary {
     pub path: PathBuf,
@@ -63,6 +66,24 @@ impl Binary {
             help: output(architecture.run(&path).arg("--help"))?,
             commands: output(architecture.run(&path).arg("help"))?,
             path,
+        })
+    }
+
+    /// Returns a small program in place of the server, for tests of the packages.
+    #[cfg(test)]
+    pub fn stand_in(version: &str) -> Result<Self> {
+        let path = PathBuf::from("/bin/true");
+        let contents = read(&path)?;
+        Ok(Self {
+            path,
+            architecture: Architecture::of_program(&contents).context("/bin/true is no ELF file")?,
+            contents,
+            modified: 0,
+            version: version.to_owned(),
+            commit: String::new(),
+            etcd_version: String::new(),
+            help: String::new(),
+            commands: String::new(),
         })
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::binary::{Binary, notices};
+use super::binary::{Binary, CRATE_NOTICES, notices};
 use super::manual;
 use super::tree::{Tree, gzip, read};
 
@@ -18,6 +18,11 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
     let source = |path: &str| read(&root.join(path));
     let mut data = Tree::new(binary.modified);
     data.file("usr/bin/kelson", 0o755, &binary.contents);
+    data.file(
+        "usr/bin/kelson-move",
+        0o755,
+        source("deploy/systemd/kelson-move")?,
+    );
     data.file(
         "lib/systemd/system/kelson.service",
         0o644,
@@ -33,6 +38,11 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
         "usr/share/doc/kelson/changelog.gz",
         0o644,
         gzip(&source("CHANGELOG.md")?)?,
+    );
+    data.file(
+        &format!("usr/share/doc/kelson/{CRATE_NOTICES}"),
+        0o644,
+        source(CRATE_NOTICES)?,
     );
     for (package, text) in notices() {
         data.file(&format!("usr/share/doc/kelson/copyright.{package}"), 0o644, text);

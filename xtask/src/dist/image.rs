@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::architecture::Architecture;
-use super::binary::{Binary, libraries, notices};
+use super::binary::{Binary, CRATE_NOTICES, libraries, notices};
 use super::tree::{Tree, gzip, read, sha256};
 
 /// The unprivileged user that the image may run as, with `--user` or `runAsUser`.
@@ -168,6 +168,11 @@ fn file_system(root: &Path, binary: &Binary, programs: &[PathBuf]) -> Result<Tre
         "usr/share/doc/kelson/copyright",
         0o644,
         read(&root.join("LICENSE"))?,
+    );
+    tree.file(
+        &format!("usr/share/doc/kelson/{CRATE_NOTICES}"),
+        0o644,
+        read(&root.join(CRATE_NOTICES))?,
     );
     tree.file("etc/nsswitch.conf", 0o644, "hosts: files dns\n");
     match public_roots()? {

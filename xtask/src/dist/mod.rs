@@ -4,6 +4,9 @@
 mod architecture;
 mod binary;
 mod build;
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod contents_tests;
 mod deb;
 mod image;
 mod manual;
@@ -19,7 +22,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 use self::architecture::Architecture;
-use self::binary::{Binary, notices};
+use self::binary::{Binary, CRATE_NOTICES, notices};
 use self::tree::{Tree, gzip, read, sha256};
 
 /// The flags of the subcommand.
@@ -155,7 +158,14 @@ fn tarball(root: &Path, binary: &Binary, name: &str) -> Result<Vec<u8>> {
     let mut tree = Tree::new(binary.modified);
     tree.file(&format!("{name}/kelson"), 0o755, &binary.contents);
     tree.file(&format!("{name}/kelson.1"), 0o644, manual::page(binary));
-    for file in ["LICENSE", "README.md", "CHANGELOG.md", "ARCHITECTURE.md"] {
+    for file in [
+        "LICENSE",
+        CRATE_NOTICES,
+        "SECURITY.md",
+        "README.md",
+        "CHANGELOG.md",
+        "ARCHITECTURE.md",
+    ] {
         tree.file(&format!("{name}/{file}"), 0o644, read(&root.join(file))?);
     }
     for (package, text) in notices() {
@@ -164,6 +174,8 @@ fn tarball(root: &Path, binary: &Binary, name: &str) -> Result<Vec<u8>> {
     for directory in ["deploy", "docs"] {
         tree.copy_directory(&format!("{name}/{directory}"), &root.join(directory))?;
     }
+    let script = "deploy/systemd/kelson-move";
+    tree.file(&format!("{name}/{script}"), 0o755, read(&root.join(script))?);
     gzip(&tree.tar()?)
 }
 

@@ -11,8 +11,7 @@ use std::process::Command;
 use kelson_server::config::Settings;
 use tempfile::TempDir;
 
-use super::architecture::Architecture;
-use super::binary::Binary;
+use super::binary::{Binary, CRATE_NOTICES};
 use super::deb;
 use crate::release;
 
@@ -20,12 +19,12 @@ use crate::release;
 const DPKG: &str = "PATH=$PWD/stubs:$PATH:/usr/sbin:/sbin dpkg --root=$PWD/root --log=log \
                     --force-not-root,script-chrootless,depends --refuse-confold,confnew,confdef";
 
-fn workspace() -> PathBuf {
+pub(super) fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// Runs `script` in `directory`, and returns its output.
-fn shell(directory: &Path, script: &str) -> String {
+pub(super) fn shell(directory: &Path, script: &str) -> String {
     let mut shell = Command::new("sh");
     let output = shell
         .args(["-ec", script])
@@ -48,7 +47,11 @@ fn upgrades() -> Vec<(String, TempDir)> {
             release::commit_of(&workspace(), version).unwrap(),
             "deploy docs LICENSE CHANGELOG.md",
         );
-        format!("mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}")
+        // Releases up to 0.5.0 lack two of the files that are packaged.
+        format!(
+            "mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}
+             touch {name}/{CRATE_NOTICES} {name}/deploy/systemd/kelson-move"
+        )
     };
     let target = match std::env::var("KELSON_UPGRADE_TO") {
         Ok(version) => extract("new", &version),
@@ -67,18 +70,7 @@ fn upgrades() -> Vec<(String, TempDir)> {
 
 /// Builds `NAME.deb` in `scratch` from the sources in `NAME`, with a small program in place of the server.
 fn package(scratch: &Path, name: &str, version: &str) {
-    let (sources, contents) = (scratch.join(name), fs::read("/bin/true").unwrap());
-    let binary = Binary {
-        path: "/bin/true".into(),
-        architecture: Architecture::of_program(&contents).unwrap(),
-        contents,
-        modified: 0,
-        version: version.to_owned(),
-        commit: String::new(),
-        etcd_version: String::new(),
-        help: String::new(),
-        commands: String::new(),
-    };
+    let (sources, binary) = (scratch.join(name), Binary::stand_in(version).unwrap());
     fs::write(
         scratch.join(format!("{name}.deb")),
         deb::build(&sources, &binary).unwrap(),
