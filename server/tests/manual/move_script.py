@@ -32,7 +32,7 @@ case $* in
   "show --property LoadState "*) [[ $unit =~ ^(etcd|kelson)$ ]] && echo LoadState=loaded || echo LoadState=not-found ;;
   "show --property MainPID "*) echo "MainPID=$pid" ;;
   "show --property ActiveState etcd") [[ $pid = 0 || -e /run/stopping.$pid ]] && echo ActiveState=inactive || echo ActiveState=active ;;
-  "show --property User etcd") echo User=etcd ;;
+  "show --property User etcd") echo User=901 ;;
   "start --no-block etcd") [ -e /etc/systemd/system/etcd.service.d/kelson.conf ] || start ". /etc/etcd.env" "etcd $(cat /etc/etcd.flags)" ;;
   "start --no-block kelson")
     command=$(sed -n 's/^ExecStart=kelson/kelson/p' /etc/systemd/system/kelson.service.d/from-etcd.conf)
@@ -81,15 +81,15 @@ def create_machine() -> None:
         echo 127.0.0.1 localhost > etc/hosts; echo '# edited' > etc/kelson/kelson.env
         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=m -keyout etc/m.key -out etc/m.crt; chmod 644 etc/m.key
         mount -n --bind etc /etc; mount -n --bind lib /var/lib; mount -n --bind run /run
-        chown etcd: /var/lib/etcd /var/lib/wal""")
+        install -m 666 -o etcd /dev/null /run/etcd.log; chown etcd: /var/lib/etcd /var/lib/wal""")
     os.chdir("/")
     os.environ["PATH"] = "/run/bin:/usr/sbin:/usr/bin"
     Path("/run/bin/systemctl").write_text(SYSTEMCTL)
     for program in ("systemctl", "mv", "chown"):
         Path("/run/interrupters", program).write_text(INTERRUPTER)
-    Path("/etc/etcd.env").write_text(f"ETCD_DATA_DIR='{DATA}' ETCD_WAL_DIR=/var/lib/wal ETCD_INITIAL_CLUSTER_TOKEN={AWKWARD_WORD}")
+    Path("/etc/etcd.env").write_text(f"ETCD_DATA_DIR='{DATA}' ETCD_WAL_DIR=var/lib/wal ETCD_INITIAL_CLUSTER_TOKEN={AWKWARD_WORD}")
     urls = "--listen-client-urls http://127.0.0.1:2379,https://127.0.0.1:2381 --advertise-client-urls http://127.0.0.1:2379"
-    timers = "--heartbeat-interval 20 --election-timeout 200"
+    timers = "--heartbeat-interval 20 --election-timeout 200 --log-outputs stderr,/run/etcd.log"
     Path("/etc/etcd.flags").write_text(f"--name {AWKWARD_WORD} {urls} {timers} --cert-file /etc/m.crt --key-file /etc/m.key")
     # etcd creates its WAL beside the directory, and then renames it.
     run("chmod +x /run/bin/* /run/interrupters/*; chmod 777 /var/lib; systemctl start --no-block etcd")
@@ -125,6 +125,8 @@ def mistakes_are_refused_while_etcd_serves() -> None:
     for cause, text, remedy in [
         ("mkdir -p /var/lib/kelson/member", "hold a member", "rmdir /var/lib/kelson/member"),
         ("mount -n --bind /var/lib/kelson /var/lib/kelson", "another mount", "umount -n /var/lib/kelson; rmdir /var/lib/kelson"),
+        ("chmod 600 /run/etcd.log", "cannot write to the log", "chmod 666 /run/etcd.log"),
+        (f"ln -s /var/lib/wal '{DATA}/member/wal'", "is a link", f"rm '{DATA}/member/wal'"),
         ("chmod 600 /etc/m.key", "/etc/m.key", "chmod 644 /etc/m.key"),
         ("systemctl stop etcd", "etcd.service is not running", "systemctl start --no-block etcd"),
     ]:
@@ -134,11 +136,21 @@ def mistakes_are_refused_while_etcd_serves() -> None:
     serves("etcd")
 
 
+def an_abandoned_move_lets_etcd_start_again() -> None:
+    Path("/run/countdown").write_text("6")
+    attempt(f"PATH=/run/interrupters:$PATH exec kelson-move from-etcd {DIRECTORIES}")
+    run("test -e /etc/systemd/system/etcd.service.d/kelson.conf; echo '# edited' > /etc/kelson/kelson.env")
+    assert "already runs etcd" in run(f"kelson-move start-etcd {DIRECTORIES}")
+    run("systemctl stop etcd; systemctl start --no-block etcd")
+    serves("etcd")
+
+
 def settings_arrive_unchanged() -> None:
-    run(f"kelson-move from-etcd {DIRECTORIES}")
+    run(f"touch '{DATA}/member.pem'; kelson-move from-etcd {DIRECTORIES}; rm '{DATA}/member.pem'")
     serves("kelson")
     process = Path("/proc", Path("/run/kelson").read_text().strip())
     assert AWKWARD in (process / "cmdline").read_text().split("\0")
+    assert "--wal-dir=/var/lib/wal" in (process / "cmdline").read_text().split("\0")
     assert f"ETCD_INITIAL_CLUSTER_TOKEN={AWKWARD}" in (process / "environ").read_text().split("\0")
     assert run("stat -c %a /etc/kelson/kelson.env; cat /etc/kelson/kelson.env.old") == "600\n# edited\n"
     changes_nothing(f"from-etcd {DIRECTORIES}", "already runs Kelson", 0)
@@ -149,6 +161,9 @@ def mistakes_are_refused_while_kelson_serves() -> None:
     changes_nothing(f"{back} --check", "The checks passed", 0)
     changes_nothing(f"{back} -- --undo --check", "must come before", 2)
     changes_nothing(f"{back} --data-dir /var/lib/etcd", f"etcd's data was in {DATA}")
+    run("mv /etc/kelson/etcd-data-dir /run")
+    changes_nothing(back, "etcd-data-dir is missing")
+    run("mv /run/etcd-data-dir /etc/kelson")
     changes_nothing(f"{back} --wal-dir ''", "Correct --wal-dir")
     changes_nothing(f"start-etcd {DIRECTORIES}", "Run kelson-move to-etcd first")
 
@@ -185,14 +200,32 @@ def every_command_completes_after_an_interruption() -> None:
             return
 
 
+def neither_server_starts_without_the_disk_of_the_data() -> None:
+    run(f"""kelson-move to-etcd {DIRECTORIES}; kelson-move start-etcd {DIRECTORIES}; rm -rf '{DATA}'/member.* /var/lib/wal/wal.*""")
+    serves("etcd")
+    run("""systemctl stop etcd; cd /var/lib; mv etcd disk; mv wal disk; mkdir etcd; chmod 700 disk
+        mount -n --bind disk etcd; mount -n --bind disk kelson
+        sed -i s,var/lib/wal,/var/lib/disk/wal, /etc/etcd.env; systemctl start --no-block etcd""")
+    serves("etcd")
+    directories = "--data-dir '/var/lib/kelson/my data' --wal-dir /var/lib/disk/wal"
+    run(f"kelson-move from-etcd {directories}; umount -n /var/lib/etcd")
+    serves("kelson")
+    run("grep -x AssertPathIsMountPoint=/var/lib/kelson /etc/systemd/system/kelson.service.d/from-etcd.conf")
+    changes_nothing(f"to-etcd {directories}", "Mount its disk there")
+    run(f"mount -n --bind /var/lib/disk /var/lib/etcd; kelson-move to-etcd {directories}; kelson-move start-etcd {directories}")
+    serves("etcd")
+
+
 def run_inside() -> None:
     create_machine()
     for test in (
         mistakes_are_refused_while_etcd_serves,
+        an_abandoned_move_lets_etcd_start_again,
         settings_arrive_unchanged,
         mistakes_are_refused_while_kelson_serves,
         kelson_returns_after_a_refused_conversion,
         every_command_completes_after_an_interruption,
+        neither_server_starts_without_the_disk_of_the_data,
     ):
         try:
             test()
