@@ -42,6 +42,7 @@ pub enum Subcommand {
         servers: Vec<String>,
         rates: Vec<u64>,
         seconds: u64,
+        runs: usize,
         directory: PathBuf,
     },
     Kubernetes(kubernetes::Plan),
@@ -81,6 +82,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
         "sweep" => Subcommand::Sweep {
             servers: flags.servers(),
             rates: flags.list("rates")?,
+            runs: flags.value("runs")?,
             seconds: flags.value("seconds")?,
             directory: flags.value("dir")?,
         },
@@ -161,7 +163,7 @@ fn build_command() -> Command {
 
 fn everything_command() -> Command {
     Command::new("everything")
-        .about("Run compare, sweep and growth for two servers, and check the performance goals")
+        .about("Run compare, sweep and growth for two servers, and write one report")
         .args([
             flag(
                 "a",
@@ -193,7 +195,7 @@ fn everything_plan(flags: Flags<'_>) -> anyhow::Result<compare::Plan> {
     let plan = compare_plan(flags, a, b)?;
     Ok(compare::Plan {
         tool: plan.tool.or_else(|| binary::on_path("benchmark").ok()),
-        goals_only: true,
+        is_abridged: true,
         ..plan
     })
 }
@@ -316,7 +318,7 @@ fn compare_plan(flags: Flags<'_>, a: String, b: String) -> anyhow::Result<compar
         seconds: flags.value("seconds")?,
         scale: flags.value("scale")?,
         tool: flags.optional("tool")?,
-        goals_only: false,
+        is_abridged: false,
         mutual_tls: flags.value("mutual-tls")?,
         a_with: flags.value("a-with")?,
         rows: rows.filter(|row| !row.is_empty()).map(str::to_owned).collect(),
@@ -375,11 +377,12 @@ fn growth_plan(flags: Flags<'_>) -> anyhow::Result<growth::Plan> {
 
 fn sweep_command() -> Command {
     Command::new("sweep")
-        .about("Measure put latency at a series of fixed rates; writes latency.svg")
+        .about("Measure put latency at a series of fixed rates; writes latency.svg and stalls.txt")
         .args([
             server_flag(),
             flag("rates", "N,...", "Puts per second, ascending").default_value(default_of(&sweep::RATES)),
-            flag("seconds", "N", "Duration of each rate").default_value("10"),
+            flag("seconds", "N", "Duration of each run").default_value("10"),
+            flag("runs", "N", "Runs at each rate").default_value("1"),
             directory_flag(),
         ])
 }

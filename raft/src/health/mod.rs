@@ -106,6 +106,8 @@ pub(crate) struct Health {
     pub(crate) paced_appends: Gauge,
     /// Whether this member reports that it runs with `--replica`.
     pub(crate) has_replica_flag: bool,
+    /// Whether any client watches this member. Its leader then delays no commit notification.
+    pub(crate) has_watchers: Arc<AtomicBool>,
     links: Mutex<Links>,
     certificate_expiry: Mutex<Option<i64>>,
     urgent: watch::Sender<Urgent>,
@@ -134,6 +136,7 @@ impl Health {
             delivery: DeliveryFaults::default(),
             paced_appends: Gauge::default(),
             has_replica_flag: false,
+            has_watchers: Arc::default(),
             links: Mutex::new(Links::new(election_timeout)),
             certificate_expiry: Mutex::default(),
             urgent: watch::Sender::default(),
