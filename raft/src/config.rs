@@ -84,10 +84,15 @@ pub struct NodeConfig {
     pub unsafe_no_fsync: bool,
 }
 
-/// How a node enters its cluster, and how it checks the membership changes of its own clients.
+#[doc(hidden)]
+pub use self::NodeOptions as MembershipOptions;
+
+/// The settings of a node that have defaults, such as how it enters its cluster and its priority as a leader.
+///
+/// A new field in [`NodeConfig`] would break the struct literals of its users, so new settings go here.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct MembershipOptions {
+pub struct NodeOptions {
     /// Whether this member was added to a running cluster. It then never bootstraps: it starts with an empty
     /// log and waits for the leader. It must be set at every start of that member.
     pub joined: bool,
@@ -120,7 +125,7 @@ pub struct MembershipOptions {
     pub has_replica_flag: bool,
 }
 
-impl Default for MembershipOptions {
+impl Default for NodeOptions {
     /// Returns etcd's defaults, for a founding member.
     fn default() -> Self {
         Self {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kelson_raft::config::MembershipOptions;
+use kelson_raft::config::NodeOptions;
 use kelson_raft::environment::Environment;
 use kelson_raft::executor::{Executor, Tasks};
 use kelson_raft::life::Life;
@@ -386,7 +386,7 @@ impl Cluster {
     /// A life from its start to its fault, if there is one. `store` receives its reader.
     async fn live(&self, member: u64, environment: Environment, store: &OnceLock<StoreReader>) {
         let executor = environment.executor.clone();
-        let mut options = MembershipOptions::default();
+        let mut options = NodeOptions::default();
         options.advertised_urls = self.config(member).listen_peer;
         options.joined = member > self.inner.plan.members;
         options.strict_reconfig_check = self.inner.is_strict.load(Ordering::Relaxed);

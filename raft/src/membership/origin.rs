@@ -14,7 +14,7 @@ use super::leader::MemberChanges;
 use super::rules::{Role, Roster};
 use super::wire::{request_message, response_of};
 use super::{MemberChange, Request, Response};
-use crate::config::MembershipOptions;
+use crate::config::NodeOptions;
 use crate::election::leadership::Leadership;
 use crate::error::ChangeError;
 use crate::network::connection::Connection;
@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct ChangeOrigin {
     /// This member's side as the leader, whose view of the node this shares.
     pub(crate) local: Arc<MemberChanges>,
-    pub(crate) options: MembershipOptions,
+    pub(crate) options: NodeOptions,
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// The applied membership.
     pub(crate) membership: watch::Receiver<Arc<StoredMembership>>,

@@ -41,7 +41,7 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use crate::config::MembershipOptions;
+use crate::config::NodeOptions;
 use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::environment::Environment;
 use crate::error::{ChangeError, LeaderCallError};
@@ -158,14 +158,14 @@ impl Node {
 
     /// Starts a node like [`Node::start`], in the given environment.
     pub async fn start_in(environment: Environment, config: NodeConfig) -> Result<Self, Fault> {
-        Self::start_with(environment, config, MembershipOptions::default()).await
+        Self::start_with(environment, config, NodeOptions::default()).await
     }
 
     /// Starts a node like [`Node::start_in`], which may also join a running cluster or force a new one.
     pub async fn start_with(
         environment: Environment,
         config: NodeConfig,
-        options: MembershipOptions,
+        options: NodeOptions,
     ) -> Result<Self, Fault> {
         let inner = start::boxed(environment, config, options).await?;
         Ok(Self {

@@ -34,7 +34,7 @@ use super::space::{SpaceKeeper, SpaceState};
 use super::{Inner, Threads};
 use crate::amnesia::restore::NO_CANDIDATE;
 use crate::amnesia::{AmnesiaGuard, GuardParts};
-use crate::config::{MembershipOptions, NodeConfig};
+use crate::config::{NodeConfig, NodeOptions};
 use crate::election::campaign::Campaign;
 use crate::election::evidence::LeaderEvidence;
 use crate::election::leadership::{Leadership, LeadershipHistory, watch_leadership};
@@ -81,7 +81,7 @@ const DIAL_EXTRA: Duration = Duration::from_secs(1);
 struct Base {
     environment: Environment,
     config: NodeConfig,
-    options: MembershipOptions,
+    options: NodeOptions,
     fault: FaultSignal,
     metrics: Arc<Metrics>,
     tasks: Tasks,
@@ -134,18 +134,14 @@ struct ElectionLayer {
 pub(super) fn boxed(
     environment: Environment,
     config: NodeConfig,
-    options: MembershipOptions,
+    options: NodeOptions,
 ) -> BoxFuture<'static, Result<Inner, Fault>> {
     let executor = environment.executor.clone();
     Box::pin(async move { executor.within(start(environment, config, options)).await })
 }
 
 /// Recovers the data directory and starts every layer of a node.
-async fn start(
-    environment: Environment,
-    config: NodeConfig,
-    options: MembershipOptions,
-) -> Result<Inner, Fault> {
+async fn start(environment: Environment, config: NodeConfig, options: NodeOptions) -> Result<Inner, Fault> {
     // Ports first: a port in use must not leave half a data directory behind.
     let mut listeners = listen(&config, environment.transport.as_ref()).await?;
     let quarantine = open_quarantine(&environment, &config).await?;

@@ -33,7 +33,7 @@ use self::force::{Survivor, force_new_cluster};
 pub(super) use self::opened::Opened;
 pub(super) use self::replay::Replay;
 use crate::codec::{decode_membership, payload_bytes};
-use crate::config::{MembershipOptions, NodeConfig};
+use crate::config::{NodeConfig, NodeOptions};
 use crate::environment::Environment;
 use crate::error::replacement_steps;
 use crate::network::transport::Listener;
@@ -45,7 +45,7 @@ use crate::type_config::{Entry, Membership, PeerNode, log_id};
 pub(super) async fn recover(
     environment: &Environment,
     config: &NodeConfig,
-    options: &MembershipOptions,
+    options: &NodeOptions,
     listeners: &mut [Box<dyn Listener>],
 ) -> Result<Opened, Blocked> {
     let executor = &environment.executor;

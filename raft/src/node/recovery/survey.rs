@@ -8,7 +8,7 @@ use kelson_proto::peer::ClusterReply;
 use kelson_storage::revision::LogPosition;
 
 use super::force::Survivor;
-use crate::config::{MembershipOptions, NodeConfig};
+use crate::config::{NodeConfig, NodeOptions};
 use crate::membership::join::{Description, Standby, describe_member};
 use crate::network::frame::Kind;
 use crate::network::transport::{Listener, Transport};
@@ -30,7 +30,7 @@ struct Response {
 pub(super) async fn objection_to(
     survivor: &Survivor,
     config: &NodeConfig,
-    options: &MembershipOptions,
+    options: &NodeOptions,
     transport: &dyn Transport,
     listeners: &mut [Box<dyn Listener>],
 ) -> Option<String> {
@@ -86,7 +86,7 @@ pub(super) async fn objection_to(
 }
 
 /// Returns the URLs to ask, with their members' ids. `--initial-cluster` can be newer than this member's log.
-fn peers(survivor: &Survivor, id: u64, options: &MembershipOptions) -> BTreeMap<String, Option<u64>> {
+fn peers(survivor: &Survivor, id: u64, options: &NodeOptions) -> BTreeMap<String, Option<u64>> {
     let listed = options.names_by_url.keys().map(|url| (url.clone(), None));
     let members = survivor.membership.nodes();
     let known = members.flat_map(|(id, node)| node.urls.iter().map(|url| (url.clone(), Some(*id))));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kelson_raft::config::{BootstrapMember, MembershipOptions, NodeConfig};
+use kelson_raft::config::{BootstrapMember, NodeConfig, NodeOptions};
 use kelson_storage::error::Fault;
 use tokio::time::Instant;
 use tracing::warn;
@@ -20,9 +20,9 @@ use crate::import::adoption::adopted;
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns what the node must know about its membership.
-pub(super) fn options(settings: &Settings, data_dir: &DataDir) -> Result<MembershipOptions, Fault> {
+pub(super) fn options(settings: &Settings, data_dir: &DataDir) -> Result<NodeOptions, Fault> {
     let config = &settings.config;
-    let mut options = MembershipOptions::default();
+    let mut options = NodeOptions::default();
     options.joined = data_dir.has_joined();
     let adopted = adopted(&config.data_dir)?;
     options.adopted = adopted.as_ref().map(|adopted| adopted.end);
