@@ -77,7 +77,7 @@ async fn a_group_that_is_too_large_is_written_in_parts_and_reported_whole() {
 }
 
 #[tokio::test]
-async fn a_write_and_its_sync_are_measured_apart() {
+async fn a_write_and_its_fsync_are_timed_separately() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut log, mut writer) = log_and_writer(scratch.path());
     let (done, _wait) = TypeConfig::oneshot();
@@ -97,7 +97,7 @@ fn reopened(directory: &std::path::Path) -> kelson_storage::wal::Recovered {
 
 /// Each put woke the thread twice: once for its entry, and once more to write down that it is committed.
 #[tokio::test(start_paused = true)]
-async fn a_committed_position_waits_for_company_and_not_for_ever() {
+async fn the_commit_index_is_saved_with_the_next_append_or_after_a_delay() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut log, mut writer) = log_and_writer(scratch.path());
     log.append([blank(at(1, 0))], IOFlushed::noop()).await.unwrap();
@@ -150,7 +150,7 @@ async fn an_announcement_is_not_hidden_by_an_older_committed_position() {
 /// While a group is being written its end is cut off, and another leader's entry takes the place: that what was written is on
 /// disk says nothing of what stands there now.
 #[tokio::test]
-async fn a_write_that_a_truncation_overtook_does_not_speak_for_what_came_after() {
+async fn a_write_that_a_truncation_overtook_does_not_acknowledge_later_entries() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut log, mut writer) = log_and_writer(scratch.path());
     let entries = (0..4).map(|index| blank(at(1, index)));
