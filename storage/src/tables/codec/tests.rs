@@ -23,17 +23,26 @@ use crate::testing::{DiskError, FaultyDisk, Random, Recording};
 const DATABASE: &str = "/data/db";
 const SECRET: &[u8] = b"correct-horse-battery";
 
-fn keys(secrets: &[u8], encrypts: bool) -> Keyring {
-    Keyring::new(
-        &Vec::from_iter(secrets.iter().map(|byte| [*byte; KEY_BYTES])),
-        encrypts,
-    )
+#[derive(Clone, Copy, PartialEq)]
+enum Compression {
+    Off,
+    On,
 }
 
-fn open(disk: &FaultyDisk, compresses: bool, keys: Keyring) -> Result<Arc<Tables>, Fault> {
+/// Returns one key for each byte of `secrets`.
+fn keys(secrets: &[u8]) -> Vec<[u8; KEY_BYTES]> {
+    secrets.iter().map(|byte| [*byte; KEY_BYTES]).collect()
+}
+
+/// Returns a keyring that encrypts with the first key, and decrypts with any of them.
+fn encrypting_with(secrets: &[u8]) -> Keyring {
+    Keyring::new(&keys(secrets), true)
+}
+
+fn open(disk: &FaultyDisk, compression: Compression, keys: Keyring) -> Result<Arc<Tables>, Fault> {
     disk.create_directory(Path::new("/data")).unwrap();
     remove_leftovers(disk, Path::new("/data"))?;
-    let disk = EncodedDisk::over(disk.clone(), Encoding::new(compresses, keys));
+    let disk = EncodedDisk::over(disk.clone(), Encoding::new(compression == Compression::On, keys));
     Tables::open(disk, Path::new(DATABASE), 1 << 20).map(Arc::new)
 }
 
@@ -132,9 +141,14 @@ fn record_version(tables: &Tables) -> u8 {
 #[test]
 fn every_encoding_returns_the_same_rows_and_counts_the_same_bytes() {
     let mut sizes = Vec::new();
-    for (compresses, encrypts) in [(false, false), (true, false), (false, true), (true, true)] {
+    for (compression, encrypts) in [
+        (Compression::Off, false),
+        (Compression::On, false),
+        (Compression::Off, true),
+        (Compression::On, true),
+    ] {
         let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
-        let tables = open(&disk, compresses, keys(&[1], encrypts)).unwrap();
+        let tables = open(&disk, compression, Keyring::new(&keys(&[1]), encrypts)).unwrap();
         model.write(&tables, 1, 300, Vec::new());
         model.write(
             &tables,
@@ -144,11 +158,15 @@ fn every_encoding_returns_the_same_rows_and_counts_the_same_bytes() {
         );
         model.check(&tables);
         let stored = tables.writer.lock().ledger.counts.stored_bytes();
-        assert_eq!(stored < tables.size().in_use / 3, compresses, "{stored}");
+        assert_eq!(
+            stored < tables.size().in_use / 3,
+            compression == Compression::On,
+            "{stored}"
+        );
         sizes.push(tables.size().in_use);
         drop(tables);
         assert_eq!(has_secret(&disk), !encrypts);
-        model.check(&open(&disk.crash(1), compresses, keys(&[1], encrypts)).unwrap());
+        model.check(&open(&disk.crash(1), compression, Keyring::new(&keys(&[1]), encrypts)).unwrap());
     }
     assert_eq!(sizes, [sizes[0]; 4]);
 }
@@ -156,7 +174,7 @@ fn every_encoding_returns_the_same_rows_and_counts_the_same_bytes() {
 #[test]
 fn the_feature_level_decides_the_format_in_both_directions() {
     let (disk, mut model) = (FaultyDisk::new(), Model::at_level(2));
-    let tables = open(&disk, true, Keyring::default()).unwrap();
+    let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
     let state = || (record_version(&tables), tables.encoding_state().needs_rewrite);
     model.write(&tables, 1, 200, Vec::new());
     assert_eq!(state(), (3, false));
@@ -178,7 +196,7 @@ fn the_feature_level_decides_the_format_in_both_directions() {
 #[test]
 fn new_kinds_of_rows_get_a_dictionary_which_leaves_with_its_last_row() {
     let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
-    let tables = open(&disk, true, Keyring::default()).unwrap();
+    let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
     let fill =
         |model: &mut Model, kind| (0..12).for_each(|_| drop(model.write(&tables, kind, 50, Vec::new())));
     fill(&mut model, 1);
@@ -201,7 +219,7 @@ fn new_kinds_of_rows_get_a_dictionary_which_leaves_with_its_last_row() {
 fn keys_are_added_rotated_and_removed_and_each_is_needed_until_the_rewrite() {
     let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
     model.write(
-        &open(&disk, true, Keyring::default()).unwrap(),
+        &open(&disk, Compression::On, Keyring::default()).unwrap(),
         1,
         100,
         Vec::new(),
@@ -211,16 +229,20 @@ fn keys_are_added_rotated_and_removed_and_each_is_needed_until_the_rewrite() {
         (&[2, 1], true, &[2]),
         (&[2], false, &[]),
     ] {
-        let tables = open(&disk, true, keys(during, encrypts)).unwrap();
+        let tables = open(&disk, Compression::On, Keyring::new(&keys(during), encrypts)).unwrap();
         model.write(&tables, 1, 100, Vec::new());
         assert!(tables.encoding_state().has_stale_keys);
-        let too_early = open(&disk.restart(), true, keys(&during[..during.len() - 1], encrypts));
+        let too_early = open(
+            &disk.restart(),
+            Compression::On,
+            Keyring::new(&keys(&during[..during.len() - 1]), encrypts),
+        );
         assert!(matches!(too_early, Err(Fault::MissingKey { .. })));
         rewrite(&tables);
         assert!(!tables.encoding_state().needs_rewrite);
         drop(tables);
         assert_eq!(has_secret(&disk), !encrypts);
-        model.check(&open(&disk, true, keys(after, true)).unwrap());
+        model.check(&open(&disk, Compression::On, encrypting_with(after)).unwrap());
     }
 }
 
@@ -228,12 +250,12 @@ fn keys_are_added_rotated_and_removed_and_each_is_needed_until_the_rewrite() {
 fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
     let (disk, mut model, mut random) = (FaultyDisk::new(), Model::at_level(3), Random::new(5));
     model.write(
-        &open(&disk, false, Keyring::default()).unwrap(),
+        &open(&disk, Compression::Off, Keyring::default()).unwrap(),
         1,
         120,
         Vec::new(),
     );
-    let tables = open(&disk, true, keys(&[1], true)).unwrap();
+    let tables = open(&disk, Compression::On, encrypting_with(&[1])).unwrap();
     let (reader, original) = (tables.newest(), model.clone());
     let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
     let replaced = loop {
@@ -242,7 +264,14 @@ fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
         let moments = disk.take_recorded();
         disk.record(Recording::Off);
         for moment in moments {
-            model.check(&open(&moment.crash(random.number()), true, keys(&[1], true)).unwrap());
+            model.check(
+                &open(
+                    &moment.crash(random.number()),
+                    Compression::On,
+                    encrypting_with(&[1]),
+                )
+                .unwrap(),
+            );
         }
         if let Some(replaced) = replaced {
             break replaced;
@@ -321,7 +350,7 @@ fn a_replaced_file_shrinks_in_steps_unless_it_has_a_reader_or_another_name_or_is
 #[test]
 fn a_copy_that_cannot_be_written_is_removed_and_harms_nothing() {
     let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
-    let tables = open(&disk, true, Keyring::default()).unwrap();
+    let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
     model.write(&tables, 1, 5, Vec::new());
     let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
     disk.fail_nth(1, Some(crate::testing::DiskOperation::Write), DiskError::Full);
@@ -351,7 +380,7 @@ fn a_forged_frame_length_tag_or_plaintext_row_is_never_served() {
     ];
     for (number, (encrypts, forge)) in forgeries.into_iter().enumerate() {
         let (disk, revision) = (FaultyDisk::new(), Revision::new(5, 0));
-        let tables = open(&disk, true, keys(&[1], encrypts)).unwrap();
+        let tables = open(&disk, Compression::On, Keyring::new(&keys(&[1]), encrypts)).unwrap();
         Model::at_level(3).write(&tables, 1, 100, Vec::new());
         let transaction = tables.newest().engine.database.begin_write().unwrap();
         {
@@ -384,7 +413,7 @@ fn a_forged_frame_length_tag_or_plaintext_row_is_never_served() {
 #[test]
 fn a_changed_dictionary_is_refused_at_startup() {
     let disk = FaultyDisk::new();
-    let tables = open(&disk, true, Keyring::default()).unwrap();
+    let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
     Model::at_level(3).write(&tables, 1, 100, Vec::new());
     let mut value = tables.newest().dictionary(1).unwrap().unwrap();
     *value.last_mut().unwrap() ^= 1;
@@ -397,7 +426,7 @@ fn a_changed_dictionary_is_refused_at_startup() {
         .unwrap();
     transaction.commit().unwrap();
     drop(tables);
-    let fault = open(&disk, true, Keyring::default()).err().unwrap();
+    let fault = open(&disk, Compression::On, Keyring::default()).err().unwrap();
     assert!(
         fault.to_string().contains("dictionary 1 is missing or corrupt"),
         "{fault}"
