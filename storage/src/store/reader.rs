@@ -619,13 +619,23 @@ impl ReadView {
 
     /// As [`ReadView::txn`], but returns `None` if the ranges need more than `bytes_max` of memory together.
     pub fn txn_within(&self, txn: &Txn, mut bytes_max: usize) -> Result<Option<TxnApplied>, ReadError> {
-        // The error `None` ends the transaction at the first range that does not fit.
+        /// Why the transaction ends before all of its ranges are read.
+        enum Stop {
+            TooLarge,
+            Failed(ReadError),
+        }
+
         let applied = compare::run_reads(txn, self.decide(txn)?, self.revision, |range| {
             self.range_within(range, &mut bytes_max)
-                .map_err(Some)?
-                .ok_or(None)
+                .map_err(Stop::Failed)?
+                .ok_or(Stop::TooLarge)
         });
-        applied.map(Some).or_else(|error| error.map_or(Ok(None), Err))
+        match applied {
+            Ok(applied) => Ok(Some(applied)),
+            // The caller can stream the ranges instead.
+            Err(Stop::TooLarge) => Ok(None),
+            Err(Stop::Failed(error)) => Err(error),
+        }
     }
 
     /// Decides a read-only transaction on this view and returns its ranges as pinned queries.
