@@ -1,12 +1,14 @@
 //! The planted bugs: what each breaks, whether it is planted, and which checker must find it in how much time.
 //!
-//! A bug stands in the sources as `mutant!("M07")` (see `kelson_storage::mutant`). `cargo xtask mutants` switches on one
+//! A bug stands in the sources as `mutant!("corruption-as-torn-tail")` (see `kelson_storage::mutant`). `cargo xtask mutants` switches on one
 //! at a time and sends out its checker. One that survives is a missing test. The numbers are never used again.
+
+use kelson_storage::instrument::mutant_numbers::{name_of, number_of};
 
 /// One planted bug, or one that waits for the code that it would be in.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
-    /// `M` and two digits.
+    /// An alias such as `M07`, or the name if the mutant has no alias. Prefer [`Mutant::name`].
     pub number: &'static str,
     /// What it does wrong.
     pub breaks: &'static str,
@@ -35,6 +37,11 @@ pub struct Checker {
 }
 
 impl Mutant {
+    /// Returns the name that stands in `mutant!`, and that `KELSON_MUTANT` selects.
+    pub fn name(&self) -> &'static str {
+        name_of(self.number)
+    }
+
     /// Whether it stands in the sources.
     pub fn is_planted(&self) -> bool {
         !matches!(self.hunt, Hunt::NotPlanted(_))
@@ -100,17 +107,17 @@ const SIMULATION: Checker = Checker {
 /// A simulated cluster that grows and shrinks.
 const MEMBER_CHANGES: Checker = tests("jepsen", "member_changes");
 
-const fn by(number: &'static str, breaks: &'static str, checker: Checker, seconds: u64) -> Mutant {
+const fn by(name: &'static str, breaks: &'static str, checker: Checker, seconds: u64) -> Mutant {
     Mutant {
-        number,
+        number: number_of(name),
         breaks,
         hunt: Hunt::By(checker, seconds),
     }
 }
 
-const fn not_planted(number: &'static str, breaks: &'static str, why: &'static str) -> Mutant {
+const fn not_planted(name: &'static str, breaks: &'static str, why: &'static str) -> Mutant {
     Mutant {
-        number,
+        number: number_of(name),
         breaks,
         hunt: Hunt::NotPlanted(why),
     }
@@ -119,339 +126,429 @@ const fn not_planted(number: &'static str, breaks: &'static str, why: &'static s
 /// All of them, in order.
 pub const MUTANTS: &[Mutant] = &[
     by(
-        "M01",
+        "ack-before-fsync",
         "an append is acknowledged before the log is synced",
         LOG_QUEUE,
         20,
     ),
-    by("M02", "a vote is promised before it is synced", LOG_QUEUE, 20),
     by(
-        "M03",
+        "vote-before-fsync",
+        "a vote is promised before it is synced",
+        LOG_QUEUE,
+        20,
+    ),
+    by(
+        "ack-by-next-append",
         "a later append acknowledges an earlier one that is not synced",
         LOG_QUEUE,
         20,
     ),
     by(
-        "M04",
+        "rows-before-position",
         "the applied position is durable only after the rows",
         TABLES_CRASHES,
         60,
     ),
     by(
-        "M05",
+        "alarm-skips-position",
         "the entry of an alarm leaves the applied position behind",
         MODEL,
         60,
     ),
     by(
-        "M06",
+        "purge-before-fsync",
         "the log is purged above what the database holds durably",
         tests("kelson_storage", "a_position_said_to_be_durable"),
         20,
     ),
     by(
-        "M07",
+        "corruption-as-torn-tail",
         "damage in the middle of the log is taken for a torn tail",
         LOG_DAMAGE,
         60,
     ),
     by(
-        "M08",
+        "stale-sectors-accepted",
         "what a recycled segment held before is taken for new",
         LOG_CRASHES,
         60,
     ),
     by(
-        "M09",
+        "no-directory-fsync",
         "the directory is not synced when a segment is begun",
         LOG_CRASHES,
         60,
     ),
-    by("M10", "a failed sync is tried again", LOG_FAILURES, 60),
+    by("fsync-retried", "a failed sync is tried again", LOG_FAILURES, 60),
     by(
-        "M11",
+        "vote-lost-on-restart",
         "the vote is forgotten on restart",
         tests("kelson_storage", "wal::tests"),
         20,
     ),
-    by("M12", "half of the members are a quorum", LEFT_ALONE, 60),
+    by(
+        "minority-commits",
+        "half of the members are a quorum",
+        LEFT_ALONE,
+        60,
+    ),
     not_planted(
-        "M13",
+        "joint-ignores-old-voters",
         "a joint change counts only the new voters",
         "members change one at a time, without joint consensus",
     ),
     by(
-        "M14",
+        "learner-votes-early",
         "a new member votes before it has caught up",
         MEMBER_CHANGES,
         240,
     ),
     by(
-        "M15",
+        "lost-entries-unnoticed",
         "a wiped member is accepted again under its old id",
         tests("kelson_raft", "replication::acked::"),
         20,
     ),
     by(
-        "M16",
+        "update-promotes-learner",
         "updating a member drops its learner flag",
         tests("kelson_raft", "membership::rules::"),
         20,
     ),
-    by("M17", "a read asks no quorum", LEFT_ALONE, 60),
+    by("read-without-quorum", "a read asks no quorum", LEFT_ALONE, 60),
     by(
-        "M18",
+        "read-joins-round",
         "a read joins a round that is already under way",
         READ_QUEUE,
         20,
     ),
-    by("M19", "a read does not wait for apply", READ_QUEUE, 20),
     by(
-        "M20",
+        "read-before-apply",
+        "a read does not wait for apply",
+        READ_QUEUE,
+        20,
+    ),
+    by(
+        "read-before-first-commit",
         "a new leader reads before it has committed an entry of its term",
         SIMULATION,
         240,
     ),
-    by("M21", "reads inside a transaction are skipped", MODEL, 60),
     by(
-        "M22",
+        "txn-reads-unchecked",
+        "reads inside a transaction are skipped",
+        MODEL,
+        60,
+    ),
+    by(
+        "stale-permissions",
         "cached permissions outlive the auth revision",
         tests("kelson_storage", "permission_decisions_match_a_naive_model"),
         60,
     ),
     by(
-        "M23",
+        "rejected-txn-revision",
         "a transaction with an unknown lease takes a revision",
         MODEL,
         60,
     ),
-    by("M24", "a failed transaction keeps its first write", MODEL, 60),
     by(
-        "M25",
+        "rejected-txn-writes",
+        "a failed transaction keeps its first write",
+        MODEL,
+        60,
+    ),
+    by(
+        "compare-sees-siblings",
         "compares of a nested transaction see what its siblings wrote",
         MODEL,
         60,
     ),
-    by("M26", "a delete of nothing takes a revision", MODEL, 60),
-    by("M27", "compaction drops the tombstone at its revision", MODEL, 60),
     by(
-        "M28",
+        "empty-delete-revision",
+        "a delete of nothing takes a revision",
+        MODEL,
+        60,
+    ),
+    by(
+        "compact-tombstone",
+        "compaction drops the tombstone at its revision",
+        MODEL,
+        60,
+    ),
+    by(
+        "compact-live-key",
         "compaction drops the newest version of a live key",
         MODEL,
         60,
     ),
     by(
-        "M29",
+        "revision-from-keys",
         "the revision is made up from the newest key at start",
         MODEL,
         60,
     ),
-    by("M30", "progress overtakes queued events", WATCH, 60),
-    by("M31", "a revision is split over two responses", WATCH, 60),
-    by("M32", "a slow watcher loses its oldest batch", WATCH, 60),
-    by("M33", "resuming begins one revision late", WATCH, 60),
-    by("M34", "a watcher of the future gets earlier events", WATCH, 60),
     by(
-        "M35",
+        "progress-before-events",
+        "progress overtakes queued events",
+        WATCH,
+        60,
+    ),
+    by(
+        "revision-split",
+        "a revision is split over two responses",
+        WATCH,
+        60,
+    ),
+    by(
+        "slow-watcher-skips",
+        "a slow watcher loses its oldest batch",
+        WATCH,
+        60,
+    ),
+    by(
+        "watch-starts-late",
+        "resuming begins one revision late",
+        WATCH,
+        60,
+    ),
+    by(
+        "watch-starts-early",
+        "a watcher of the future gets earlier events",
+        WATCH,
+        60,
+    ),
+    by(
+        "snapshot-skips-events",
         "installing a snapshot forgets watchers that were level",
         WATCH,
         60,
     ),
-    by("M36", "prev_kv is read from the present", WATCH, 60),
-    by("M37", "leases are counted on the wall clock", LEASE, 60),
-    by("M38", "the expiry of a deposed leader is applied", MODEL, 60),
-    by("M39", "a stale leader answers keepalives", LEASE, 60),
-    by("M40", "a failed expiry is never tried again", LEASE, 60),
-    by("M41", "a command whose fate was unknown happens twice", MODEL, 60),
+    by("wrong-prev-kv", "prev_kv is read from the present", WATCH, 60),
     by(
-        "M42",
+        "lease-on-wall-clock",
+        "leases are counted on the wall clock",
+        LEASE,
+        60,
+    ),
+    by(
+        "stale-leader-expires",
+        "the expiry of a deposed leader is applied",
+        MODEL,
+        60,
+    ),
+    by(
+        "stale-leader-renews",
+        "a stale leader answers keepalives",
+        LEASE,
+        60,
+    ),
+    by(
+        "expiry-not-retried",
+        "a failed expiry is never tried again",
+        LEASE,
+        60,
+    ),
+    by(
+        "retry-applied-twice",
+        "a command whose fate was unknown happens twice",
+        MODEL,
+        60,
+    ),
+    by(
+        "timeout-as-failure",
         "a timeout is reported as a definite failure",
         tests("kelson_server", "status::"),
         20,
     ),
     by(
-        "M43",
+        "snapshot-without-leases",
         "a snapshot lacks leases",
         tests("kelson_storage", "snapshot::tests"),
         20,
     ),
     by(
-        "M44",
+        "snapshots-share-file",
         "two snapshot transfers share a file",
         tests("kelson_raft", "peer_service::snapshot::"),
         20,
     ),
     by(
-        "M45",
+        "incomplete-index-file",
         "an index file without links that can still be read is taken",
         tests("kelson_storage", "store::index_file"),
         60,
     ),
     by(
-        "M46",
+        "live-blocks-reclaimed",
         "what was written after the durable commit is given back as free space",
         tests("kelson_storage", "tables::"),
         60,
     ),
     by(
-        "M47",
+        "overflow-pages-leak",
         "the pieces of a row that is deleted stay behind",
         tests("kelson_storage", "tables::"),
         60,
     ),
     by(
-        "M48",
+        "wiped-member-votes",
         "a member with a wiped or reverted disk votes",
         tests("jepsen", "lost_disks"),
         240,
     ),
     by(
-        "M49",
+        "late-response-confirms",
         "a delayed response confirms a later read",
         tests("jepsen", "held_responses"),
         240,
     ),
-    by("M50", "a removed member is never told", MEMBER_CHANGES, 240),
     by(
-        "M51",
+        "removal-not-reported",
+        "a removed member is never told",
+        MEMBER_CHANGES,
+        240,
+    ),
+    by(
+        "force-drops-entries",
         "a forced new cluster keeps only what is known to be committed",
         tests("kelson_raft", "node::recovery::"),
         20,
     ),
     by(
-        "M52",
+        "restore-reuses-session",
         "a restored member reuses a session",
         procedures("copies::with_the_oldest_copy_last"),
         180,
     ),
     by(
-        "M53",
+        "restore-reuses-terms",
         "a restored member continues in its copy's terms",
         procedures("copies::with_the_newest_copy_last"),
         180,
     ),
     by(
-        "M54",
+        "waiter-bootstraps",
         "a waiting member founds an empty cluster",
         procedures("self_heal_after_a_majority"),
         180,
     ),
     by(
-        "M55",
+        "hung-disk-leads",
         "a leader with a hung disk does not give way",
         tests("jepsen", "availability::a_hung_disk"),
         240,
     ),
     by(
-        "M56",
+        "no-step-down",
         "a leader without a quorum does not step down",
         tests("jepsen", "availability::a_partial_partition"),
         240,
     ),
     by(
-        "M57",
+        "lost-membership-counts",
         "a membership entry that has left the log still blocks reads",
         tests("jepsen", "availability::a_lost_member_change"),
         240,
     ),
     by(
-        "M58",
+        "rewrite-keeps-deleted",
         "a rewrite keeps the rows that a compaction deletes meanwhile",
         tests("kelson_storage", "tables::codec"),
         60,
     ),
     by(
-        "M59",
+        "old-key-released-early",
         "segments of an earlier key count as gone",
         tests("kelson_storage", "wal::encryption"),
         60,
     ),
     by(
-        "M60",
+        "only-leader-uploads",
         "a follower leaves the archive's uploads to the leader",
         tests("jepsen", "archive::followers_keep"),
         120,
     ),
     by(
-        "M61",
+        "clone-shares-timeline",
         "a copy of a cluster goes on in the original's timeline",
         tests("jepsen", "archive::a_clone_gets"),
         120,
     ),
     by(
-        "M62",
+        "unfair-write-order",
         "writes are proposed in their order of arrival",
         tests("jepsen", "flood::"),
         120,
     ),
     by(
-        "M63",
+        "live-data-as-history",
         "a database of live keys is compacted near its quota",
         tests("kelson_raft", "space::"),
         20,
     ),
     by(
-        "M64",
+        "compactions-overlap",
         "a compaction near the quota does not wait for the last one",
         tests("kelson_server", "near_quota::"),
         20,
     ),
     by(
-        "M65",
+        "compact-recent-history",
         "a compaction near the quota discards the last seconds",
         tests("kelson_server", "near_quota::"),
         20,
     ),
     by(
-        "M66",
+        "quota-refuses-updates",
         "a full prefix refuses updates",
         tests("kelson_server", "prefix_quota::"),
         20,
     ),
     by(
-        "M67",
+        "quota-on-stale-state",
         "a lagging member refuses a write that fits its prefix",
         tests("integration", "prefix_quota::a_lagging"),
         60,
     ),
     by(
-        "M68",
+        "quota-before-auth",
         "a caller without permission learns that a prefix is full",
         tests("integration", "prefix_quota::a_caller"),
         60,
     ),
     by(
-        "M69",
+        "prefer-slow-disk",
         "a preferred member with a slow disk gets the leadership back",
         tests("jepsen", "priorities::a_preferred_member_with_a_slow"),
         120,
     ),
     by(
-        "M70",
+        "prefer-crashing",
         "a preferred member that keeps crashing gets the leadership back each time",
         tests("jepsen", "priorities::a_preferred_member_that_crashes"),
         120,
     ),
     by(
-        "M71",
+        "prefer-stopping",
         "a member that is stopping keeps its priority",
         tests("jepsen", "priorities::a_preferred_member_that_is_stopping"),
         120,
     ),
     by(
-        "M72",
+        "prefer-backlogged",
         "a preferred member with a backlog to apply is chosen",
         tests("jepsen", "priorities::a_preferred_member_with_a_backlog"),
         120,
     ),
     by(
-        "M73",
+        "priority-undoes-move",
         "priority undoes move-leader immediately",
         tests("jepsen", "priorities::the_choice_of_an_operator"),
         120,
     ),
     by(
-        "M74",
+        "replicas-confirm-reads",
         "replicas confirm the reads of a deposed leader",
         tests("jepsen", "replicas::a_deposed_leader"),
         120,
@@ -465,7 +562,7 @@ mod tests {
 
     use super::*;
 
-    /// How often each number stands in the sources below `directory`.
+    /// Counts how often each mutant occurs in the sources below `directory`.
     fn count(directory: &Path, planted: &mut BTreeMap<String, usize>) {
         for entry in std::fs::read_dir(directory).expect("sources are there") {
             let path = entry.expect("sources can be listed").path();
@@ -475,7 +572,8 @@ mod tests {
                 let text = std::fs::read_to_string(&path).expect("sources are text");
                 for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
                     for rest in line.split("mutant!(\"").skip(1) {
-                        *planted.entry(rest[..3].to_owned()).or_default() += 1;
+                        let (name, _) = rest.split_once('"').expect("the name ends on its line");
+                        *planted.entry(name.to_owned()).or_default() += 1;
                     }
                 }
             }
@@ -489,11 +587,19 @@ mod tests {
             let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
             count(&root.join(sources), &mut planted);
         }
-        for (index, mutant) in MUTANTS.iter().enumerate() {
-            assert_eq!(mutant.number, format!("M{:02}", index + 1));
-            let places = planted.remove(mutant.number).unwrap_or_default();
-            assert_eq!(places > 0, mutant.is_planted(), "{}", mutant.number);
+        for mutant in MUTANTS {
+            let places = planted.remove(mutant.name()).unwrap_or_default();
+            assert_eq!(places > 0, mutant.is_planted(), "{}", mutant.name());
         }
         assert!(planted.is_empty(), "not in the list: {planted:?}");
+    }
+
+    #[test]
+    fn every_number_still_selects_its_mutant() {
+        for (number, mutant) in (1..=74).zip(MUTANTS) {
+            assert_eq!(mutant.number, format!("M{number:02}"));
+        }
+        assert_eq!(name_of("M10"), "fsync-retried");
+        assert_eq!(name_of(number_of("without-a-number")), "without-a-number");
     }
 }

@@ -164,12 +164,12 @@ impl VoteState {
 
     /// Records that the log keeps only the entries up to index `last`.
     pub(crate) fn truncates_after(&self, last: Option<u64>) {
-        // M57: a membership that has left the log still counts.
+        // Mutant: a membership that has left the log still counts.
         if self
             .known
             .lock()
             .membership
-            .take_if(|index| Some(*index) > last && !mutant!("M57"))
+            .take_if(|index| Some(*index) > last && !mutant!("lost-membership-counts"))
             .is_some()
         {
             kelson_storage::cover!("membership_truncated");
@@ -182,7 +182,7 @@ impl VoteState {
         self.known
             .lock()
             .membership
-            .take_if(|index| *index <= last && !mutant!("M57"));
+            .take_if(|index| *index <= last && !mutant!("lost-membership-counts"));
     }
 
     /// Returns this member's vote if it is a committed vote for `leader`.
@@ -215,15 +215,15 @@ impl VoteState {
         membership: &StoredMembership,
     ) -> Option<LogId> {
         let mut known = self.known.lock();
-        // M17: a read is confirmed whichever leader the peers follow.
-        if mutant!("M17") {
+        // Mutant: a read is confirmed whichever leader the peers follow.
+        if mutant!("read-without-quorum") {
             return known.committed;
         }
         let (vote, committed) = known.leadership(id)?;
         let is_newest = membership.log_id().as_ref().map(|at| at.index) >= known.membership;
         let is_quorum = |voters: &BTreeSet<u64>| {
-            // M74: the responses of learners count.
-            if mutant!("M74") {
+            // Mutant: the responses of learners count.
+            if mutant!("replicas-confirm-reads") {
                 return (peers.len() + 1) * 2 > voters.len();
             }
             let agreed = voters
@@ -248,8 +248,9 @@ impl Known {
     fn leadership(&self, id: u64) -> Option<(Vote, LogId)> {
         let (vote, committed) = (self.vote?, self.committed?);
         // An entry of its own term tells a leader what earlier ones have committed.
-        // M20: a new leader serves reads before it has committed such an entry.
-        let knows_all = committed.committed_leader_id().term == vote.leader_id.term || mutant!("M20");
+        // Mutant: a new leader serves reads before it has committed such an entry.
+        let knows_all = committed.committed_leader_id().term == vote.leader_id.term
+            || mutant!("read-before-first-commit");
         let leads = self.is_of_this_incarnation && vote.committed && vote.leader_id.voted_for == id;
         (leads && knows_all).then_some((vote, committed))
     }

@@ -24,7 +24,7 @@ pub struct Flags {
     /// Run one mutant for each checker that starts no server
     #[arg(long, conflicts_with = "only")]
     gate: bool,
-    /// Run only these mutants, such as M07,M12
+    /// Run only these mutants, such as fsync-retried,minority-commits
     #[arg(long, value_delimiter = ',', value_parser = named)]
     only: Vec<&'static Mutant>,
 }
@@ -42,9 +42,9 @@ struct Asked {
 /// When a bug survives, when a checker is red without one, or when the tests cannot be built.
 pub fn run(flags: &Flags) -> anyhow::Result<()> {
     let asked = Asked::of(flags)?;
-    let numbers: Vec<_> = asked.mutants.iter().map(|mutant| mutant.number).collect();
-    println!("mutants {}", numbers.join(","));
-    println!("again: cargo xtask mutants --only {}", numbers.join(","));
+    let names: Vec<_> = asked.mutants.iter().map(|mutant| mutant.name()).collect();
+    println!("mutants {}", names.join(","));
+    println!("again: cargo xtask mutants --only {}", names.join(","));
     let hunter = Hunter::new(builds::test_binaries(asked.scope)?)?;
     let red = clean_runs(&hunter, &asked.mutants)?;
     let mut survivors = Vec::new();
@@ -52,18 +52,19 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
     for mutant in asked.mutants {
         let (checker, fate, is_caught) = hunt(&hunter, mutant, &red)?;
         if !is_caught {
-            survivors.push(mutant.number);
+            survivors.push(mutant.name());
         }
-        println!("{} {}: {fate}", mutant.number, mutant.breaks);
+        println!("{} {}: {fate}", mutant.name(), mutant.breaks);
         // The complaint is for whoever watches; the table is for those who come later.
         let fate = fate.split(" (").next().unwrap_or_default();
         rows.push(format!(
             "| {} | {} | {checker} | {fate} |",
-            mutant.number, mutant.breaks
+            mutant.name(),
+            mutant.breaks
         ));
     }
     println!(
-        "\n| # | planted bug | checker | fate |\n|---|---|---|---|\n{}",
+        "\n| mutant | bug | checker | fate |\n|---|---|---|---|\n{}",
         rows.join("\n")
     );
     ensure!(survivors.is_empty(), "not caught: {}", survivors.join(","));
@@ -79,7 +80,7 @@ fn hunt(hunter: &Hunter, mutant: &Mutant, red: &BTreeSet<Checker>) -> anyhow::Re
             (name(&checker), why.to_owned(), false)
         }
         Hunt::By(checker, seconds) => {
-            let catch = hunter.run(checker, Some(mutant.number), seconds)?;
+            let catch = hunter.run(checker, Some(mutant.name()), seconds)?;
             (name(&checker), catch.to_string(), catch.is_caught())
         }
     })
@@ -133,9 +134,11 @@ impl Asked {
     }
 }
 
-fn named(number: &str) -> anyhow::Result<&'static Mutant> {
-    let found = MUTANTS.iter().find(|mutant| mutant.number == number);
-    found.with_context(|| format!("there is no mutant {number}"))
+fn named(name: &str) -> anyhow::Result<&'static Mutant> {
+    let found = MUTANTS
+        .iter()
+        .find(|mutant| mutant.name() == name || mutant.number == name);
+    found.with_context(|| format!("there is no mutant {name}"))
 }
 
 /// For each checker that takes no whole member, one of the bugs it must find; all have their turn as `turn` grows.

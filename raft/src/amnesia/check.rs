@@ -23,8 +23,8 @@ impl AmnesiaGuard {
     /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.
     pub(crate) async fn check_peer(&self, exchange: Exchange<'_>) -> Result<(), String> {
         let peer = exchange.peer;
-        // M48: reports are neither checked nor recorded.
-        if !mutant!("M48") {
+        // Mutant: reports are neither checked nor recorded.
+        if !mutant!("wiped-member-votes") {
             self.check(exchange)?;
             if let Some(report) = exchange.report {
                 self.record(peer, report);

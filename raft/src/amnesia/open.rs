@@ -59,8 +59,8 @@ impl AmnesiaGuard {
             saved: Arc::default(),
             writing: Arc::default(),
             refused: Notify::new(),
-            // M48: an empty member takes part in Raft without the consent of a quorum.
-            admitted: watch::Sender::new(is_admitted || mutant!("M48")),
+            // Mutant: an empty member takes part in Raft without the consent of a quorum.
+            admitted: watch::Sender::new(is_admitted || mutant!("wiped-member-votes")),
             contacts: watch::Sender::default(),
         })
     }

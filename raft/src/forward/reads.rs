@@ -57,8 +57,8 @@ impl ReadQueue {
         let (done, wait) = oneshot::channel();
         let waiter = Waiter { since: now, done };
         match self.rounds.last_entry() {
-            // M18: a read joins the round in flight, which the leader may have answered before the read arrived.
-            Some(mut round) if mutant!("M18") => round.get_mut().reads.push(waiter),
+            // Mutant: a read joins the round in flight, which the leader may have answered before the read arrived.
+            Some(mut round) if mutant!("read-joins-round") => round.get_mut().reads.push(waiter),
             _ => self.next.push(waiter),
         }
         wait
@@ -89,8 +89,8 @@ impl ReadQueue {
         match index {
             Some(index) => {
                 let index = index.map(|id| id.index());
-                // M19: the read does not wait for apply.
-                if index <= applied || mutant!("M19") {
+                // Mutant: the read does not wait for apply.
+                if index <= applied || mutant!("read-before-apply") {
                     finish(reads, &Ok(()));
                 } else if let Some(index) = index {
                     cover!("read_waited_for_apply");

@@ -435,8 +435,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             self.shared.queue.waiting.lock().work.push_back(work);
         } else {
             self.shared.queue.push(work);
-            // M02: the candidate hears of a vote that a crash would take back.
-            if !mutant!("M02") {
+            // Mutant: the candidate hears of a vote that a crash would take back.
+            if !mutant!("vote-before-fsync") {
                 wait.await.map_err(|_| stopped())?;
             }
         }
@@ -485,12 +485,12 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 cache.push(entry);
             }
         }
-        // M01: an append is acknowledged before its fsync.
-        if mutant!("M01") {
+        // Mutant: an append is acknowledged before its fsync.
+        if mutant!("ack-before-fsync") {
             std::mem::replace(&mut callback, IOFlushed::noop()).io_completed(Ok(()));
         }
-        // M03: an append counts as synced once the next one arrives.
-        if mutant!("M03")
+        // Mutant: an append counts as synced once the next one arrives.
+        if mutant!("ack-by-next-append")
             && let Some(Work::Append(_, earlier)) = self.shared.queue.waiting.lock().work.back_mut()
         {
             std::mem::replace(earlier, IOFlushed::noop()).io_completed(Ok(()));

@@ -226,8 +226,8 @@ impl MemberChanges {
     /// Whether learner `id` acknowledges this leader's present log, and responds to a new request, within an
     /// election timeout more than a commit takes anyway (Raft thesis 4.2.1). Its vote then delays none for longer than that.
     async fn catches_up(&self, id: u64) -> bool {
-        // M14: a learner votes as soon as it is added.
-        if mutant!("M14") {
+        // Mutant: a learner votes as soon as it is added.
+        if mutant!("learner-votes-early") {
             return true;
         }
         let has_caught_up = self.probe();

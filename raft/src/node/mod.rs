@@ -513,8 +513,8 @@ impl Node {
 
     /// Tells the peers that this node is about to stop, so that they do not choose it as their leader. It cannot be taken back.
     pub fn announce_stop(&self) {
-        // M71: a member that is stopping keeps its priority.
-        if !kelson_storage::mutant!("M71") {
+        // Mutant: a member that is stopping keeps its priority.
+        if !kelson_storage::mutant!("prefer-stopping") {
             let health = &self.inner.changes.local.context.health;
             health.set_priority(crate::config::LeaderPriority::STOPPING);
             health.publish();

@@ -30,8 +30,8 @@ pub(crate) struct SessionStart {
 impl SessionStart {
     /// Runs until the session has begun or the node stops.
     pub(crate) async fn run(mut self) {
-        // M52: the incarnation is the session, whatever the log holds.
-        if mutant!("M52") {
+        // Mutant: the incarnation is the session, whatever the log holds.
+        if mutant!("restore-reuses-session") {
             return self.forwarder.begin_session(self.incarnation);
         }
         loop {

@@ -190,8 +190,8 @@ impl PeerService {
             // Both come before the check of the member id. A removed member may know only addresses that new members
             // have taken over, and a joiner that was replaced before its first contact hears only from its successor's
             // peers. An unknown id is accepted: a lagging member may not know its leader yet.
-            // M50: a removed member is never told.
-            if context.directory.is_removed(hello.from) && !mutant!("M50") {
+            // Mutant: a removed member is never told.
+            if context.directory.is_removed(hello.from) && !mutant!("removal-not-reported") {
                 kelson_storage::cover!("removed_member_refused");
                 own.removed = true;
                 return Err(Fault::Removed.to_string());

@@ -213,8 +213,8 @@ fn check_space(disk: &dyn Disk, directory: PathBuf) -> Result<(), Fault> {
 /// knows that nothing under it counts.
 fn snapshot_path(disk: &dyn Disk, directory: &Path) -> PathBuf {
     let target = directory.join("received");
-    // M44: two concurrent transfers write into one file.
-    if mutant!("M44") {
+    // Mutant: two concurrent transfers write into one file.
+    if mutant!("snapshots-share-file") {
         return target;
     }
     temporary_beside(disk, &target)

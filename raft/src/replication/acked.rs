@@ -74,8 +74,8 @@ impl Acknowledged {
         let Some(known) = peers.get_mut(&peer) else {
             return Ok(());
         };
-        // M15: the leader does not notice that a peer has lost acknowledged entries.
-        if mutant!("M15") {
+        // Mutant: the leader does not notice that a peer has lost acknowledged entries.
+        if mutant!("lost-entries-unnoticed") {
             return Ok(());
         }
         if known.vote != *vote || known.matching.index < conflict.index {

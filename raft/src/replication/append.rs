@@ -42,8 +42,8 @@ impl PeerClient {
             return Ok(Box::pin(futures::stream::empty()));
         };
         let session = self.links.append.wait_within(self.connection_wait()).await;
-        // M12: an unreachable peer counts as having acknowledged, so that a minority commits.
-        if mutant!("M12") && session.is_err() {
+        // Mutant: an unreachable peer counts as having acknowledged, so that a minority commits.
+        if mutant!("minority-commits") && session.is_err() {
             return Ok(acknowledge_all(futures::stream::iter([first]).chain(input)));
         }
         let session = session?;
@@ -158,7 +158,7 @@ fn stalled() -> io::Error {
     )
 }
 
-/// Returns a successful response to each of `requests`, for mutant M12.
+/// Returns a successful response to each of `requests`, for mutant `minority-commits`.
 fn acknowledge_all<'s>(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + 's,
 ) -> Replies<'s> {

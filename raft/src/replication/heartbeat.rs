@@ -201,8 +201,8 @@ impl Heartbeats {
         let Network { reads, tenure, .. } = &self.network;
         match append_result(response, Exchange::of(vote, sent.peer)) {
             Ok(Ok(_)) => {
-                // M49: a delayed response is credited to the reads that arrived meanwhile.
-                let round = if mutant!("M49") {
+                // Mutant: a delayed response is credited to the reads that arrived meanwhile.
+                let round = if mutant!("late-response-confirms") {
                     reads.newest_round()
                 } else {
                     sent.read_round

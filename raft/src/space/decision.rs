@@ -292,8 +292,12 @@ fn judge_quota(facts: &Facts, quota_bytes: u64, decision: &mut Decision) {
 impl Data {
     /// Returns the bytes that are certainly history, so that a database of live keys keeps its few old revisions.
     fn history_bytes(self) -> u64 {
-        // M63: all data counts as history.
-        let live_bytes = if mutant!("M63") { 0 } else { self.live_bytes.1 };
+        // Mutant: all data counts as history.
+        let live_bytes = if mutant!("live-data-as-history") {
+            0
+        } else {
+            self.live_bytes.1
+        };
         self.in_use_bytes.saturating_sub(live_bytes)
     }
 }

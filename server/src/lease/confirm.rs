@@ -66,8 +66,8 @@ async fn round<H: Host>(host: &H) -> Confirmation {
 
 /// Returns the term and the commit index if a quorum confirms that this member leads.
 pub(super) async fn leadership<H: Host>(host: &H) -> Option<(u64, u64)> {
-    // M39: a deposed leader serves keepalives without a quorum's confirmation.
-    if mutant!("M39") {
+    // Mutant: a deposed leader serves keepalives without a quorum's confirmation.
+    if mutant!("stale-leader-renews") {
         let status = host.status();
         return status.is_leader().then_some((status.term, status.committed));
     }

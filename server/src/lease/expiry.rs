@@ -223,9 +223,9 @@ impl Expiry {
 
     /// Records that the expiry proposed in `term` was refused, or has no known outcome.
     pub(crate) fn undecided(&mut self, id: i64, term: u64, now: Instant) {
-        // M40: an expiry whose fate is unknown is never proposed again.
+        // Mutant: an expiry whose fate is unknown is never proposed again.
         if self.is_proposed(id, term)
-            && !mutant!("M40")
+            && !mutant!("expiry-not-retried")
             && let Some(tracked) = self.leases.get_mut(&id)
         {
             cover!("lease_expiry_undecided");
@@ -349,9 +349,9 @@ impl Tracked {
 }
 
 fn deadline(now: Instant, ttl: i64) -> Instant {
-    // M37: an administrator who sets the clock ends leases, or makes them last.
+    // Mutant: an administrator who sets the clock ends leases, or makes them last.
     #[cfg(feature = "mutants")]
-    let now = if mutant!("M37") {
+    let now = if mutant!("lease-on-wall-clock") {
         on_the_wall_clock(now)
     } else {
         now
@@ -364,7 +364,7 @@ fn deadline(now: Instant, ttl: i64) -> Instant {
 #[cfg(feature = "mutants")]
 #[expect(
     clippy::disallowed_methods,
-    reason = "the planted bug M37 is to use this very clock"
+    reason = "the planted bug `lease-on-wall-clock` is to use this very clock"
 )]
 fn on_the_wall_clock(now: Instant) -> Instant {
     use std::time::SystemTime;

@@ -360,8 +360,8 @@ impl From<ProposeError> for ClientError {
             ProposeError::TooLarge => Self::RequestTooLarge,
             ProposeError::TooManyRequests => Self::TooManyRequests,
             ProposeError::NoLeader => Self::ContextDeadlineExceeded,
-            // M42: who cannot know is told that nothing happened.
-            ProposeError::Timeout | ProposeError::TimeoutLeaderFailed if mutant!("M42") => {
+            // Mutant: who cannot know is told that nothing happened.
+            ProposeError::Timeout | ProposeError::TimeoutLeaderFailed if mutant!("timeout-as-failure") => {
                 Self::TooManyRequests
             }
             ProposeError::Timeout => Self::Timeout,

@@ -55,8 +55,8 @@ impl<'a> Encoder<'a> {
             return Ok(bytes.clone());
         }
         let previous = match before_the_batch(self.batch, self.event) {
-            // M36: `prev_kv` holds the event's own key-value pair instead of the previous one.
-            Some(_) if mutant!("M36") => past.record(self.event.revision)?,
+            // Mutant: `prev_kv` holds the event's own key-value pair instead of the previous one.
+            Some(_) if mutant!("wrong-prev-kv") => past.record(self.event.revision)?,
             Some(revision) => past.record(revision)?,
             None => None,
         };

@@ -268,11 +268,11 @@ impl Hub {
         }
         match start {
             0 => self.mark_synced(slot, current + 1),
-            // M33: a watcher that starts in the past misses its start revision.
-            past if past <= current && mutant!("M33") => self.mark_unsynced(slot, past + 1),
+            // Mutant: a watcher that starts in the past misses its start revision.
+            past if past <= current && mutant!("watch-starts-late") => self.mark_unsynced(slot, past + 1),
             past if past <= current => self.mark_unsynced(slot, past),
-            // M34: a watcher of a future revision receives earlier events.
-            _ if mutant!("M34") => self.mark_synced(slot, current + 1),
+            // Mutant: a watcher of a future revision receives earlier events.
+            _ if mutant!("watch-starts-early") => self.mark_synced(slot, current + 1),
             future => self.mark_synced(slot, future),
         }
     }
@@ -365,8 +365,8 @@ impl Hub {
     fn push_progress(&self, send_queue: &SendQueue, watch_id: i64, present: Present) {
         if send_queue.has_capacity() {
             let mut queued_upto = self.next - 1;
-            // M30: a progress notification overtakes events of the revisions that it covers.
-            if mutant!("M30") {
+            // Mutant: a progress notification overtakes events of the revisions that it covers.
+            if mutant!("progress-before-events") {
                 queued_upto = self.current(present);
             }
             let reply = WatchResponse {

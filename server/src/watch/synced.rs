@@ -65,13 +65,13 @@ impl Hub {
     fn deliver_synced(&mut self, events: &[Selected], revision: u64, present: Present) {
         let slot = events[0].watcher;
         let mut missed_from = revision;
-        // M32: a slow watcher loses the revision that did not fit in its queue.
-        if mutant!("M32") {
+        // Mutant: a slow watcher loses the revision that did not fit in its queue.
+        if mutant!("slow-watcher-skips") {
             missed_from += 1;
         }
         let mut events: Vec<Bytes> = events.iter().map(|one| one.event.clone()).collect();
-        // M31: the events of one revision are split over two responses.
-        if mutant!("M31")
+        // Mutant: the events of one revision are split over two responses.
+        if mutant!("revision-split")
             && events.len() > 1
             && self.push_events(slot, events[..1].to_vec(), revision, present.term)
         {
@@ -128,8 +128,8 @@ impl Hub {
         let missed_from = self.next;
         let current = self.current(present);
         self.next = current + 1;
-        // M35: synced watchers skip the revisions that an installed snapshot covers.
-        if mutant!("M35") {
+        // Mutant: synced watchers skip the revisions that an installed snapshot covers.
+        if mutant!("snapshot-skips-events") {
             return;
         }
         for (slot, floor) in self.synced_watchers() {

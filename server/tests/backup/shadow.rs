@@ -226,7 +226,8 @@ async fn a_wrong_endpoint_directory_or_password_ends_the_shadow() {
     }
 }
 
-/// With M25, a nested comparison sees the put before it. With M26, a deletion of nothing takes a revision.
+/// With `compare-sees-siblings`, a nested comparison sees the put before it.
+/// With `empty-delete-revision`, a deletion of nothing takes a revision.
 #[cfg(feature = "mutants")]
 #[tokio::test]
 #[ignore = "needs etcd"]
@@ -253,8 +254,8 @@ async fn a_bug_in_apply_ends_the_shadow() {
         ..Default::default()
     };
     for (mutant, difference) in [
-        ("M25", r#"2: both have key:"b""#),
-        ("M26", "3: etcd is at revision 2"),
+        ("compare-sees-siblings", r#"2: both have key:"b""#),
+        ("empty-delete-revision", "3: etcd is at revision 2"),
     ] {
         let scratch = tempfile::tempdir().unwrap();
         let member = lone_etcd(scratch.path(), "m", &[]).await;

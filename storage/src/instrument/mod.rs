@@ -7,3 +7,5 @@
 pub mod coverage;
 pub mod failpoint;
 pub mod mutant;
+#[doc(hidden)]
+pub mod mutant_numbers;

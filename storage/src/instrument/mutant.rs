@@ -1,31 +1,31 @@
 //! Mutation testing. [`mutant!`](crate::mutant!) guards a deliberate bug, to check that the tests detect it.
 //!
-//! A mutant is an `if mutant!("M07")` at the place where the mistake could have been made.
+//! A mutant is an `if mutant!("fsync-retried")` at the place where the mistake could have been made.
 //! `jepsen-like-tests/src/mutants.rs` lists each with the checker that must detect it, and
 //! `cargo xtask mutants` runs those checkers. In an ordinary build the macro is the constant `false` and
 //! generates no code. With the `mutants` feature, `KELSON_MUTANT` selects the active mutant.
 
-/// Whether the planted bug of this number is switched on; `false` without the feature `mutants`.
+/// Whether the mutant with this name is enabled; `false` without the feature `mutants`.
 #[cfg(not(feature = "mutants"))]
 #[macro_export]
 macro_rules! mutant {
-    ($number:literal) => {
+    ($name:literal) => {
         false
     };
 }
 
-/// Whether the planted bug of this number is switched on; `false` without the feature `mutants`.
+/// Whether the mutant with this name is enabled; `false` without the feature `mutants`.
 #[cfg(feature = "mutants")]
 #[macro_export]
 macro_rules! mutant {
-    ($number:literal) => {
-        $crate::instrument::mutant::is_on($number)
+    ($name:literal) => {
+        $crate::instrument::mutant::is_on($name)
     };
 }
 
-/// An ordinary build has no planted bugs, and this is known while it is compiled.
+/// An ordinary build has no mutants, which is checked at compile time.
 #[cfg(not(feature = "mutants"))]
-const _: () = assert!(!crate::mutant!("M01"));
+const _: () = assert!(!crate::mutant!("ack-before-fsync"));
 
 #[cfg(feature = "mutants")]
 pub use switch::is_on;
@@ -34,27 +34,33 @@ pub use switch::is_on;
 mod switch {
     use std::sync::OnceLock;
 
-    /// Names the bug that this process has.
+    use crate::instrument::mutant_numbers::{name_of, number_of};
+
+    /// The variable that selects the mutant of this process.
     const MUTANT: &str = "KELSON_MUTANT";
-    /// Names a file that is made when the bug is met, so that a failure for another reason is not taken for its capture.
+    /// The variable that names a file to create when the mutated code runs. A test that fails without creating
+    /// the file has failed for another reason.
     const REACHED: &str = "KELSON_MUTANT_REACHED";
 
-    /// Whether the environment wants this bug. It is read once.
-    pub fn is_on(number: &str) -> bool {
-        static WANTED: OnceLock<Option<String>> = OnceLock::new();
-        let wanted = WANTED.get_or_init(|| std::env::var(MUTANT).ok());
-        let on = wanted.as_deref() == Some(number);
-        if on {
-            tell_that_it_was_reached();
+    /// Whether `KELSON_MUTANT` selects `mutant`. Each may be a name or a number. The variable is read once.
+    pub fn is_on(mutant: &str) -> bool {
+        static SELECTED: OnceLock<Option<[String; 2]>> = OnceLock::new();
+        let selected = SELECTED.get_or_init(|| {
+            let value = std::env::var(MUTANT).ok()?;
+            Some([name_of(&value), number_of(&value)].map(str::to_owned))
+        });
+        let is_on = matches!(selected, Some([name, number]) if name == mutant || number == mutant);
+        if is_on {
+            report_reached();
         }
-        on
+        is_on
     }
 
-    fn tell_that_it_was_reached() {
-        static TOLD: OnceLock<()> = OnceLock::new();
-        TOLD.get_or_init(|| {
+    fn report_reached() {
+        static REPORTED: OnceLock<()> = OnceLock::new();
+        REPORTED.get_or_init(|| {
             if let Some(path) = std::env::var_os(REACHED) {
-                // Whoever asked for the file finds out that it is not there.
+                // If the write fails, the runner reports the mutant as not caught.
                 let _ = std::fs::write(path, "");
             }
         });

@@ -54,8 +54,8 @@ impl ImageWriter {
         // Where this member's log ends is nothing to whom the image is for.
         meta.log_end = 0;
         let mut section = Section::Leases(tables.leases()?);
-        // M43: the snapshot omits the leases, and its lease count is 0 to match.
-        if mutant!("M43") {
+        // Mutant: the snapshot omits the leases, and its lease count is 0 to match.
+        if mutant!("snapshot-without-leases") {
             counts.leases = 0;
             section = Section::Rows(tables.rows(Revision::default())?);
         }

@@ -407,8 +407,8 @@ impl Store {
                 let responder = Responder::new(&self.shared, reads);
                 state.apply(proposal, at.term, responder, &mut self.effects)?;
             }
-            // M05: the entry that raises an alarm leaves the applied position behind.
-            if finished && (!mutant!("M05") || state.alarms.is_empty()) {
+            // Mutant: the entry that raises an alarm leaves the applied position behind.
+            if finished && (!mutant!("alarm-skips-position") || state.alarms.is_empty()) {
                 state.applied = Some(at);
             }
             if finished {

@@ -150,8 +150,8 @@ pub(super) fn recover(
         crate::cover!("compaction_began_again");
     }
     let mut revision = meta.revision;
-    // M29: recovery takes the revision from the newest key instead of the state record.
-    if mutant!("M29") {
+    // Mutant: recovery takes the revision from the newest key instead of the state record.
+    if mutant!("revision-from-keys") {
         // What the newest live key says: too low if the last change was a delete.
         revision = rebuilt.newest.max(1);
     }
@@ -262,8 +262,8 @@ impl Checkpoint<'_> {
         };
         let index = merged.load()?;
         let mut history = merged.reader.history()?;
-        // M45: reads at revisions whose links the file had lost already find nothing there.
-        if history.first_main() > compacted.max(FIRST_REVISION) + 1 && !mutant!("M45") {
+        // Mutant: reads at revisions whose links the file had lost already find nothing there.
+        if history.first_main() > compacted.max(FIRST_REVISION) + 1 && !mutant!("incomplete-index-file") {
             return Err(Failure::Unlike(format!(
                 "the index file has no history links before revision {}",
                 history.first_main()

@@ -81,8 +81,8 @@ impl Rewrite {
 
     /// Records that `batch` has been written to the source. It must be called for every write.
     pub(crate) fn follow(&mut self, batch: &WriteBatch) {
-        // M58: rows that a compaction deletes during a rewrite stay in the copy.
-        if !mutant!("M58") {
+        // Mutant: rows that a compaction deletes during a rewrite stay in the copy.
+        if !mutant!("rewrite-keeps-deleted") {
             self.deletes
                 .extend(batch.deletes.iter().filter(|revision| **revision < self.next));
         }

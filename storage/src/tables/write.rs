@@ -56,8 +56,14 @@ pub(super) fn write_batch(
     let mut rows = batch.rows.as_slice();
     let mut only_appends = true;
     while let Some((first, rest)) = split_off(rows, engine.transaction_bytes) {
-        // M04: a batch's first rows become durable before the applied position that covers them.
-        only_appends &= write_transaction(engine, first, None, ledger, durable && mutant!("M04"))?;
+        // Mutant: a batch's first rows become durable before the applied position that covers them.
+        only_appends &= write_transaction(
+            engine,
+            first,
+            None,
+            ledger,
+            durable && mutant!("rows-before-position"),
+        )?;
         rows = rest;
         advanced();
     }
@@ -165,8 +171,8 @@ fn delete_rows(
         })?;
     }
     for key in with_overflow {
-        // M47: the overflow pages of a deleted row are left behind.
-        if mutant!("M47") {
+        // Mutant: the overflow pages of a deleted row are left behind.
+        if mutant!("overflow-pages-leak") {
             break;
         }
         let all = overflow::key(&key, 0)..=overflow::key(&key, u32::MAX);

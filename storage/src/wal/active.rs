@@ -75,8 +75,8 @@ impl Active {
         let path = Name::segment(&options.directory, header.number);
         disk.rename(&spare.path, &path)
             .map_err(|error| Fault::io("rename", &spare.path, error))?;
-        // M09: the directory is not synced, so a crash can lose the name of a new segment.
-        if !mutant!("M09") {
+        // Mutant: the directory is not synced, so a crash can lose the name of a new segment.
+        if !mutant!("no-directory-fsync") {
             disk.sync_directory(&options.directory)
                 .map_err(|error| Fault::io("sync", &options.directory, error))?;
         }
@@ -178,8 +178,8 @@ impl Active {
         if self.synced_sector < self.next_sector {
             crate::fail_point!("walBeforeSync");
             let mut synced = self.segment.file.sync();
-            // M10: a failed fsync is retried, and succeeds although the dirty pages were dropped.
-            if mutant!("M10") && synced.is_err() {
+            // Mutant: a failed fsync is retried, and succeeds although the dirty pages were dropped.
+            if mutant!("fsync-retried") && synced.is_err() {
                 synced = self.segment.file.sync();
             }
             synced.map_err(|error| Fault::io("sync", &self.segment.path, error))?;

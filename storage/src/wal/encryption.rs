@@ -61,8 +61,8 @@ impl Wal {
             .closed
             .iter()
             .rfind(|closed| self.is_stale(&closed.segment))?;
-        // M59: the segments of an earlier key count as gone while they still hold its entries.
-        if mutant!("M59") {
+        // Mutant: the segments of an earlier key count as gone while they still hold its entries.
+        if mutant!("old-key-released-early") {
             return None;
         }
         Some(newest.segment.number)

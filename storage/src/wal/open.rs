@@ -163,8 +163,8 @@ impl Wal {
         let spares = Spares::open(Arc::clone(&disk), &options, growth, names, replay.generation)?;
         let last = replay.table.last();
         let recovered = Recovered {
-            // M11: the vote is lost on restart, so the member may vote twice in one term.
-            vote: if mutant!("M11") {
+            // Mutant: the vote is lost on restart, so the member may vote twice in one term.
+            vote: if mutant!("vote-lost-on-restart") {
                 None
             } else {
                 replay.state.vote.clone()

@@ -264,8 +264,8 @@ impl Replayer {
                 }
                 Found::EndOfGroup(next) => at = next,
                 Found::Unwritten => break,
-                // M07: corruption in the middle of the log is treated as a torn tail.
-                Found::Corrupt(_) if mutant!("M07") => break,
+                // Mutant: corruption in the middle of the log is treated as a torn tail.
+                Found::Corrupt(_) if mutant!("corruption-as-torn-tail") => break,
                 Found::Corrupt(what) => return Err(Fault::damaged(&segment.path, file_offset(at), what)),
             }
         }

@@ -69,8 +69,8 @@ fn age(stamp: u32, current: Generation) -> Age {
     match Generation::new(stamp >> 4) {
         Some(generation) if generation.stamp() != stamp || generation > current => Age::Impossible,
         Some(generation) if generation == current => Age::Current,
-        // M08: a recycled file's sectors from an earlier generation are accepted as current.
-        Some(_) if mutant!("M08") => Age::Current,
+        // Mutant: a recycled file's sectors from an earlier generation are accepted as current.
+        Some(_) if mutant!("stale-sectors-accepted") => Age::Current,
         Some(_) => Age::Older,
         None => Age::Impossible,
     }

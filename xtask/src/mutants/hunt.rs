@@ -85,7 +85,7 @@ impl Hunter {
         let binary = self.binaries.get(checker.binary);
         let binary = binary.with_context(|| format!("no test binary {}", checker.binary))?;
         let name = match mutant {
-            Some(number) => number.to_owned(),
+            Some(mutant) => mutant.to_owned(),
             None => format!("none-{}-{}", checker.binary, checker.tests.replace("::", "-")),
         };
         let log = self.directory.join(format!("{name}.log"));
@@ -106,7 +106,7 @@ impl Hunter {
             // The checker and the servers that it starts end together.
             .process_group(0);
         match mutant {
-            Some(number) => command.env("KELSON_MUTANT", number),
+            Some(mutant) => command.env("KELSON_MUTANT", mutant),
             None => command.env_remove("KELSON_MUTANT"),
         };
         let begun = now();

@@ -123,8 +123,8 @@ impl Facts {
     fn network_failure(&self) -> Option<Failure> {
         let leader = usize::from(!self.is_removed);
         let responding = self.count(|voter| voter.contact != Contact::Silent);
-        // M56: a leader without a quorum keeps sending heartbeats.
-        if !self.is_quorum(responding + leader) && !mutant!("M56") {
+        // Mutant: a leader without a quorum keeps sending heartbeats.
+        if !self.is_quorum(responding + leader) && !mutant!("no-step-down") {
             return Some(Failure::NoQuorum);
         }
         let can_commit = self.is_quorum(self.count(|voter| voter.contact == Contact::Working) + leader);
@@ -161,15 +161,16 @@ impl Facts {
         if !can_lead || !(voter.has_caught_up || own.wal_stall.is_some()) {
             None
         } else if let Some(stall) = own.stall() {
-            // M55: a leader whose disk hangs keeps leading.
-            (outpaces(peer, stall) && !mutant!("M55")).then_some(DiskStalled)
+            // Mutant: a leader whose disk hangs keeps leading.
+            (outpaces(peer, stall) && !mutant!("hung-disk-leads")).then_some(DiskStalled)
         } else if self.reach(peer) != self.reach(own) || peer.reach == 0 {
             (self.reach(peer) > self.reach(own)).then_some(PartialPartition)
         } else if self.has_faster_disk(peer) {
             Some(DiskSlow)
         } else {
-            // M72: a member with a backlog to apply is chosen.
-            (self.is_preferred(peer) && (voter.has_applied || mutant!("M72"))).then_some(Priority)
+            // Mutant: a member with a backlog to apply is chosen.
+            (self.is_preferred(peer) && (voter.has_applied || mutant!("prefer-backlogged")))
+                .then_some(Priority)
         }
     }
 
@@ -209,8 +210,8 @@ impl Facts {
             // A stall has lasted already, and needs only a fresh report from the successor.
             DiskStalled => self.election_timeout / 2,
             PartialPartition if !self.own.is_in_quorum => settled,
-            // M73: priority undoes an operator's choice immediately.
-            Priority if self.is_chosen && !mutant!("M73") => Duration::MAX,
+            // Mutant: priority undoes an operator's choice immediately.
+            Priority if self.is_chosen && !mutant!("priority-undoes-move") => Duration::MAX,
             Priority => PRIORITY_WAIT + backoff(self.recent_changes).min(PRIORITY_BACKOFF_MAX),
             _ => settled + backoff(self.recent_changes).min(HEALTH_BACKOFF_MAX),
         }
@@ -220,8 +221,8 @@ impl Facts {
 /// Returns the further wait of a voluntary move: 2, 8, 26 or 80 s, and so on, after 1, 2, 3 or 4 recent `changes` of the leader. A fault
 /// that comes and goes thus soon stops moving the leadership.
 fn backoff(changes: u32) -> Duration {
-    // M70: a member that crashes whenever it leads gets the leadership back each time.
-    let changes = if mutant!("M70") { 0 } else { changes };
+    // Mutant: a member that crashes whenever it leads gets the leadership back each time.
+    let changes = if mutant!("prefer-crashing") { 0 } else { changes };
     Duration::from_secs(3_u64.saturating_pow(changes) - 1)
 }
 
@@ -257,8 +258,8 @@ fn has_fit_disk(own: &Report, peer: &Report) -> bool {
     };
     // Two equal disks differ by chance, so the comparison allows half as much again.
     let is_like_own = own.fsync.is_some_and(|own| fsync <= own.saturating_add(own / 2));
-    // M69: a member with a slow disk gets the leadership back.
-    Duration::from_micros(fsync) < SLOW_FSYNC || is_like_own || mutant!("M69")
+    // Mutant: a member with a slow disk gets the leadership back.
+    Duration::from_micros(fsync) < SLOW_FSYNC || is_like_own || mutant!("prefer-slow-disk")
 }
 
 /// Returns the priority by which `peer` ranks as a successor. A slow disk cancels a preference, but not a witness's reluctance.

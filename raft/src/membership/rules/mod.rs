@@ -178,8 +178,12 @@ impl Roster {
                 if node.urls == *peer_urls {
                     return Ok(None);
                 }
-                // M16: a learner whose URLs change is taken for a voter.
-                draft.add(id, peer_urls, node.wants_vote || mutant!("M16"))?;
+                // Mutant: a learner whose URLs change is taken for a voter.
+                draft.add(
+                    id,
+                    peer_urls,
+                    node.wants_vote || mutant!("update-promotes-learner"),
+                )?;
             }
         }
         draft.finish().map(Some)

@@ -23,8 +23,11 @@ pub(crate) fn begin_restore(
     is_adopted: bool,
 ) -> Result<(), Fault> {
     let term = opened.term(config)?;
-    // M53: a restored member continues in the terms of its copy.
-    if term == 0 || stopped::has_records(&environment.disk, &config.data_dir)? || mutant!("M53") {
+    // Mutant: a restored member continues in the terms of its copy.
+    if term == 0
+        || stopped::has_records(&environment.disk, &config.data_dir)?
+        || mutant!("restore-reuses-terms")
+    {
         return Ok(());
     }
     let is_restored = match opened.recovered.incarnation {

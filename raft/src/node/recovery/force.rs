@@ -39,8 +39,8 @@ impl Survivor {
         let has_self = |membership: &Membership| membership.get_node(&config.id).is_some();
         let mut newest = opened.stored_membership(config)?.filter(has_self);
         let mut last = opened.store.applied();
-        // M51: the entries beyond the saved commit index are dropped, as etcd drops them.
-        let end = if mutant!("M51") {
+        // Mutant: the entries beyond the saved commit index are dropped, as etcd drops them.
+        let end = if mutant!("force-drops-entries") {
             opened.recovered.committed
         } else {
             opened.recovered.last

@@ -105,8 +105,8 @@ impl ServiceContext {
     /// Waits until `command` may be proposed. It can be refused with "too many requests", and is then not written.
     pub(super) async fn admit_write(&self, command: &Command) -> Result<Admitted<'_>, ClientError> {
         let (node, flow) = (&self.node, &self.caller.flow);
-        // M62: writes are proposed in their order of arrival.
-        let is_queued = !flow.is_none() && !kelson_storage::mutant!("M62");
+        // Mutant: writes are proposed in their order of arrival.
+        let is_queued = !flow.is_none() && !kelson_storage::mutant!("unfair-write-order");
         let cost = if is_queued {
             cost_and_bytes(self.reader(), command)
         } else {

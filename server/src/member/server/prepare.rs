@@ -213,8 +213,8 @@ impl<'p> Preparation<'p> {
             Outcome::RecordCluster => {
                 marks.set_cluster_known(true).map_err(failure)?;
                 self.offers.shutdown().await;
-                // M54: the record is never read back, so the member waits only while its peer responds.
-                if kelson_storage::mutant!("M54") {
+                // Mutant: the record is never read back, so the member waits only while its peer responds.
+                if kelson_storage::mutant!("waiter-bootstraps") {
                     self.wait(Reason::NoQuorum, String::new(), disk).await;
                 }
             }

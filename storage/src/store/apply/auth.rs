@@ -130,8 +130,8 @@ impl State {
         let level = self.feature_level;
         self.hash.replace_auth(Some((&self.auth, level)), (&auth, level));
         self.auth = Arc::new(auth);
-        // M22: a user keeps its hold on a lease after it has lost the permission.
-        if !mutant!("M22") {
+        // Mutant: a user keeps its hold on a lease after it has lost the permission.
+        if !mutant!("stale-permissions") {
             self.lease_writers = LeaseWriters::default();
         }
     }

@@ -200,8 +200,8 @@ impl Applying<'_> {
             deleted: count,
             prev_kvs: responder.previous(self, delete.prev_kv, &delete.key, &delete.range_end)?,
         };
-        // M26: a delete that matches no key takes a revision.
-        if mutant!("M26") && count == 0 {
+        // Mutant: a delete that matches no key takes a revision.
+        if mutant!("empty-delete-revision") && count == 0 {
             // A delete that deleted nothing takes a revision.
             self.revision += 1;
         }

@@ -31,8 +31,8 @@ impl Applying<'_> {
         term: u64,
         effects: &mut Vec<Effect>,
     ) -> Executed<Applied> {
-        // M38: a leader that was replaced ends leases that the new one has renewed.
-        if expiry_term.is_some_and(|counted_in| counted_in != term) && !mutant!("M38") {
+        // Mutant: a leader that was replaced ends leases that the new one has renewed.
+        if expiry_term.is_some_and(|counted_in| counted_in != term) && !mutant!("stale-leader-expires") {
             crate::cover!("lease_expiry_of_former_term");
             return Ok(Err(Rejected::ExpiryStale));
         }

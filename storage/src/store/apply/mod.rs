@@ -83,8 +83,8 @@ impl Applying<'_> {
             let _ = self.checkpoint_leases(*counted_in, term, leases);
             return Ok(());
         }
-        // M41: a command that was sent again to the next leader happens twice.
-        let admitted = self.admit(id, low) || mutant!("M41");
+        // Mutant: a command that was sent again to the next leader happens twice.
+        let admitted = self.admit(id, low) || mutant!("retry-applied-twice");
         self.hash.add_command(id, low, admitted);
         if !admitted {
             crate::cover!("apply_second_copy_dropped");

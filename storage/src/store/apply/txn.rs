@@ -21,12 +21,12 @@ impl Applying<'_> {
         match decided {
             Ok(decisions) => self.run_txn(txn, &decisions, responder).map(Ok),
             Err(Undecided::Rejected(rejected)) => {
-                // M23: a transaction that was rejected for an unknown lease takes a revision.
-                if mutant!("M23") && rejected == Rejected::LeaseNotFound {
+                // Mutant: a transaction that was rejected for an unknown lease takes a revision.
+                if mutant!("rejected-txn-revision") && rejected == Rejected::LeaseNotFound {
                     self.revision += 1;
                 }
-                // M24: a rejected transaction keeps its first write.
-                if mutant!("M24")
+                // Mutant: a rejected transaction keeps its first write.
+                if mutant!("rejected-txn-writes")
                     && let Some(TxnOp::Put(first)) = txn.success.first()
                     && self.check_put(first).is_ok()
                 {
@@ -75,7 +75,7 @@ impl Applying<'_> {
         let is_compound = self.operations.sum() > before + 1;
         self.operations.txns += u64::from(is_compound);
         assert!(
-            decisions.next().is_none() || mutant!("M25"),
+            decisions.next().is_none() || mutant!("compare-sees-siblings"),
             "a decided transaction was not run"
         );
         Ok(applied)
@@ -118,8 +118,8 @@ impl Applying<'_> {
                         deleted,
                     }
                 }
-                TxnOp::Txn(nested) if mutant!("M25") => {
-                    // M25: a nested transaction's compares see what its siblings have written.
+                TxnOp::Txn(nested) if mutant!("compare-sees-siblings") => {
+                    // Mutant: a nested transaction's compares see what its siblings have written.
                     let now = self.before().decide(nested).unwrap_or_default();
                     TxnOpApplied::Txn(self.run_branch(nested, &mut now.iter(), responder)?)
                 }

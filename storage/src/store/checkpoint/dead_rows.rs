@@ -52,12 +52,12 @@ impl DeadRows {
         if let Some(previous) = previous {
             self.push(previous);
         }
-        // M28: compaction deletes the newest version of a live key.
-        if mutant!("M28") && !is_deletion && revision.main == target {
+        // Mutant: compaction deletes the newest version of a live key.
+        if mutant!("compact-live-key") && !is_deletion && revision.main == target {
             self.push(revision);
         }
-        // M27: compaction deletes a tombstone at the compact revision, so watchers from there miss it.
-        let is_past = revision.main < target || mutant!("M27");
+        // Mutant: compaction deletes a tombstone at the compact revision, so watchers from there miss it.
+        let is_past = revision.main < target || mutant!("compact-tombstone");
         if is_deletion && !is_past {
             crate::cover!("compaction_of_tombstone_at_target");
         }

@@ -336,8 +336,8 @@ impl Checkpointer {
         if finishes {
             fail_point!("compactBeforeSetFinishedCompact");
         }
-        // M06: a position is reported as durable without an fsync, so the log is purged too far.
-        let synced = durable && !mutant!("M06");
+        // Mutant: a position is reported as durable without an fsync, so the log is purged too far.
+        let synced = durable && !mutant!("purge-before-fsync");
         captured
             .tables
             .write_observed(&captured.batch, &captured.remaining, synced, &|| {

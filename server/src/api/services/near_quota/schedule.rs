@@ -48,15 +48,15 @@ impl Schedule {
     /// Each compaction discards the older half of the revisions. Repeating that reaches a recent burst in a few steps, and needs no
     /// record of each revision's size.
     pub(super) fn due(&self, database: &Database, now: Instant) -> Option<u64> {
-        // M64: a compaction that waits for a long read is followed by more.
-        let must_wait = database.is_deleting && !mutant!("M64");
+        // Mutant: a compaction that waits for a long read is followed by more.
+        let must_wait = database.is_deleting && !mutant!("compactions-overlap");
         if must_wait {
             return None;
         }
         let &(_, old_enough) = self.samples.front().filter(|(at, _)| now - *at >= KEPT_FOR)?;
         let halfway = (database.compacted + database.revision).div_ceil(2);
-        // M65: the newest history is discarded too.
-        let target = if mutant!("M65") {
+        // Mutant: the newest history is discarded too.
+        let target = if mutant!("compact-recent-history") {
             halfway
         } else {
             halfway.min(old_enough)

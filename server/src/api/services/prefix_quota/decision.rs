@@ -100,10 +100,10 @@ fn growth_of(put: &Put, old_bytes: Option<u64>) -> Growth {
         },
         Some(old_bytes) => {
             let bytes = new_bytes.saturating_sub(old_bytes);
-            // M66: a full prefix refuses every update.
+            // Mutant: a full prefix refuses every update.
             Growth {
                 bytes,
-                must_fit: bytes > UPDATE_GROWTH_BYTES_MAX || mutant!("M66"),
+                must_fit: bytes > UPDATE_GROWTH_BYTES_MAX || mutant!("quota-refuses-updates"),
             }
         }
     }

@@ -31,13 +31,13 @@ pub(super) async fn refuse_if_confirmed(
         return Ok(());
     };
     // A member that lags could take an update for a new key, or miss a deletion that has made room.
-    // M67: it refuses on the state that it has.
-    if !mutant!("M67") {
+    // Mutant: it refuses on the state that it has.
+    if !mutant!("quota-on-stale-state") {
         context.read_barrier().await?;
     }
     // Only a caller who may write there learns how full a prefix is.
-    // M68: anyone learns it.
-    if !mutant!("M68") {
+    // Mutant: anyone learns it.
+    if !mutant!("quota-before-auth") {
         let command = match write {
             Write::Put(put) => Command::Put(put.clone()),
             Write::Txn(txn) => Command::Txn(txn.clone()),

@@ -213,8 +213,8 @@ impl Queue {
         let Queued { span, body, since } = self.oldest()?;
         let is_young = view.now < *since + rules.seconds(FOLLOWER_SECONDS);
         let is_urgent = view.is_leader || is_stopping || self.bytes() > rules.queue_bytes / 4;
-        // M60: a follower leaves the uploads to the leader.
-        let has_waited = !is_young && !mutant!("M60");
+        // Mutant: a follower leaves the uploads to the leader.
+        let has_waited = !is_young && !mutant!("only-leader-uploads");
         if !self.upload.may_begin(view.now) || !(is_urgent || has_waited) {
             return None;
         }

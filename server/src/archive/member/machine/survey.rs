@@ -322,8 +322,8 @@ impl Survey {
         let is_foreign =
             |end| of_end(end) == History::Foreign || (is_replaced && of_end(end) != History::Own);
         match listing.links.last() {
-            // M61: a copy of a cluster goes on in the original's timeline.
-            _ if mutant!("M61") => History::Own,
+            // Mutant: a copy of a cluster goes on in the original's timeline.
+            _ if mutant!("clone-shares-timeline") => History::Own,
             _ if listing.is_forked || listing.ends().any(is_foreign) => History::Foreign,
             None => History::Own,
             Some(newest) => of_end(newest.span.to),

@@ -63,8 +63,12 @@ pub(in crate::member::server) fn claimed(settings: &Settings, data_dir: &DataDir
     Ok(Disk {
         data: if is_used { Data::Used } else { Data::None },
         mark: if is_used { mark(settings)? } else { None },
-        // M54: a waiting member bootstraps a cluster when its peer stops responding.
-        cluster: if mutant!("M54") { Evidence::None } else { cluster },
+        // Mutant: a waiting member bootstraps a cluster when its peer stops responding.
+        cluster: if mutant!("waiter-bootstraps") {
+            Evidence::None
+        } else {
+            cluster
+        },
         has_own_instance: instance.transpose()? == Some(true),
         is_due_to_rejoin: false,
         token,

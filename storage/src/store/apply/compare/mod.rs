@@ -199,8 +199,8 @@ impl<'a, R: Records, L: Fn(i64) -> bool> Walk<'a, '_, R, L> {
             .expect("one decision per transaction on the path");
         for op in branch(txn, succeeded) {
             match op {
-                // M21: what a read inside is refused for is not looked at.
-                TxnOp::Range(_) if mutant!("M21") => {}
+                // Mutant: the ranges of a transaction are not validated.
+                TxnOp::Range(_) if mutant!("txn-reads-unchecked") => {}
                 TxnOp::Range(range) => self.before.check_revision(range)?,
                 TxnOp::Put(put) => self.check_put(put)?,
                 TxnOp::DeleteRange(delete) => self.deleted.push(Span::of(&delete.key, &delete.range_end)),

@@ -118,8 +118,8 @@ impl Space {
     /// Removes from `blocks` the holes and the blocks written since the newest durable commit.
     fn keep_idle(&self, blocks: &mut BlockSet) {
         blocks.remove_all(&self.holes);
-        // M46: blocks written after the durable commit are reclaimed as free space.
-        if !mutant!("M46") {
+        // Mutant: blocks written after the durable commit are reclaimed as free space.
+        if !mutant!("live-blocks-reclaimed") {
             blocks.remove_all(&self.uncommitted);
         }
     }
