@@ -13,7 +13,7 @@ use crate::import::adoption::{self, Source};
 
 /// What the members have reported.
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct MemberFindings {
     /// The voters that would keep the move waiting.
     pub problems: Vec<String>,
     /// A difference between the members' hashes.
@@ -23,7 +23,7 @@ pub(super) struct Survey {
 }
 
 /// Dials all members as Kelson would.
-pub(super) async fn survey(source: &Source, transport: &dyn Transport) -> Survey {
+pub(super) async fn survey(source: &Source, transport: &dyn Transport) -> MemberFindings {
     let (summary, members) = (source.summary(), source.members.list());
     let found = join_all(
         members
@@ -51,9 +51,9 @@ pub(super) async fn survey(source: &Source, transport: &dyn Transport) -> Survey
         .iter()
         .any(|member| member.id == summary.member_id && !member.is_learner);
     let own = is_voter.then_some((summary.member_id, summary.end));
-    let mut survey = Survey {
+    let mut survey = MemberFindings {
         difference: outcome.difference,
-        ..Survey::default()
+        ..MemberFindings::default()
     };
     for (member, found) in members.iter().zip(&found) {
         let id = member.id;

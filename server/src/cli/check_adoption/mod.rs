@@ -15,7 +15,7 @@ use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 
-use self::members::Survey;
+use self::members::MemberFindings;
 use crate::base::key_text::printable;
 use crate::base::runtime::Runtime;
 use crate::cli::arguments::Arguments;
@@ -178,12 +178,12 @@ fn data(settings: &Settings) -> (Option<Source>, Vec<String>) {
     (Some(source), problems)
 }
 
-fn survey(source: &Source, transport: &PeerTransport) -> Survey {
+fn survey(source: &Source, transport: &PeerTransport) -> MemberFindings {
     match Runtime::new() {
         Ok(runtime) => runtime.block_on(members::survey(source, transport)),
-        Err(cause) => Survey {
+        Err(cause) => MemberFindings {
             problems: vec![cause],
-            ..Survey::default()
+            ..MemberFindings::default()
         },
     }
 }

@@ -6,7 +6,7 @@ use super::cause::endpoint_remedy;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
-use super::survey::{Survey, Waiting};
+use super::survey::{ClusterReports, Waiting};
 use crate::frontend::status_page::report::{Listener, Member, Problem, Report};
 use crate::frontend::status_page::units::{micros, seconds};
 
@@ -27,7 +27,7 @@ const PLANNED: [&str; 5] = ["startup", "requested", "shutdown", "removal", "prio
 const BACKUP_SECONDS: u64 = 25 * 3600;
 
 /// Returns the findings about `side` that are mostly advice.
-pub(super) fn advice(side: &Side<'_>, survey: &Survey) -> Vec<Finding> {
+pub(super) fn advice(side: &Side<'_>, survey: &ClusterReports) -> Vec<Finding> {
     let (mut findings, head) = (Vec::new(), side.head());
     for report in &side.reports {
         findings.extend(latencies(report));
@@ -45,7 +45,7 @@ pub(super) fn advice(side: &Side<'_>, survey: &Survey) -> Vec<Finding> {
 }
 
 /// Returns the findings about the endpoints and members that gave no report.
-pub(super) fn silence(survey: &Survey) -> Vec<Finding> {
+pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
     let endpoints = survey.failed_endpoints.iter().map(|(url, cause)| {
         Finding::new(
             Fault,
@@ -222,7 +222,7 @@ fn kubernetes_compaction(reports: &[&Report]) -> Option<Finding> {
     reports.iter().any(is_at_risk).then_some(advice)
 }
 
-fn versions(side: &Side<'_>, survey: &Survey) -> Option<Finding> {
+fn versions(side: &Side<'_>, survey: &ClusterReports) -> Option<Finding> {
     let own = side.reports.iter().map(|report| report.version.as_str());
     let unchecked = survey
         .unchecked

@@ -1,4 +1,4 @@
-//! [`diagnose`]: the findings of a [`Survey`], as a pure function of the members' reports.
+//! [`diagnose`]: the findings in [`ClusterReports`], as a pure function of the members' reports.
 
 use std::collections::BTreeSet;
 
@@ -6,11 +6,11 @@ use super::finding::Finding;
 use super::finding::Severity::Fault;
 use super::network::Network;
 use super::sides::{self, Side};
-use super::survey::Survey;
+use super::survey::ClusterReports;
 use super::{checks, clocks, problems, replicas};
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
-pub(super) fn diagnose(survey: &Survey) -> Vec<Finding> {
+pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {
     let sides = sides::divide(&survey.reports);
     let (mut findings, compared) = (checks::silence(survey), compare(&sides, survey));
     let has_quorum = sides.first().is_some_and(Side::serves);
@@ -26,7 +26,7 @@ pub(super) fn diagnose(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-fn compare<'r>(sides: &[Side<'r>], survey: &'r Survey) -> Vec<Finding> {
+fn compare<'r>(sides: &[Side<'r>], survey: &'r ClusterReports) -> Vec<Finding> {
     let mut findings = Vec::new();
     let Some(first) = sides.first() else {
         return findings;
@@ -47,7 +47,7 @@ fn compare<'r>(sides: &[Side<'r>], survey: &'r Survey) -> Vec<Finding> {
     findings
 }
 
-fn within<'r>(side: &Side<'r>, survey: &'r Survey) -> Vec<Finding> {
+fn within<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding> {
     let head = side.head();
     let waiting = |is_for_peers| -> Vec<_> {
         let waiting = survey

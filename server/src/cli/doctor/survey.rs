@@ -1,4 +1,4 @@
-//! [`Survey`]: the status reports of all members that can be reached.
+//! [`ClusterReports`]: the status reports of all members that can be reached.
 
 use futures::future::join_all;
 
@@ -13,7 +13,7 @@ const URLS_MAX: usize = 4;
 
 /// What the members have said.
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct ClusterReports {
     /// One for each member that has responded.
     pub reports: Vec<Report>,
     /// The given endpoints that have not responded, and why.
@@ -32,8 +32,8 @@ pub(super) struct Waiting {
 }
 
 /// Asks `endpoints`, and then the other members at the URLs that they advertise.
-pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> Survey {
-    let mut survey = Survey::default();
+pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterReports {
+    let mut survey = ClusterReports::default();
     for (url, report) in endpoints
         .iter()
         .zip(join_all(endpoints.iter().map(|url| fetch(reports, url))).await)
@@ -78,7 +78,7 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> Survey {
     survey
 }
 
-impl Survey {
+impl ClusterReports {
     /// Returns the report of the member that is furthest ahead, among those with a leader if there are any.
     fn newest(&self) -> Option<&Report> {
         self.reports

@@ -3,7 +3,7 @@
 use super::diagnosis::diagnose;
 use super::finding::Finding;
 use super::finding::Severity::Fault;
-use super::survey::{Survey, Waiting};
+use super::survey::{ClusterReports, Waiting};
 use crate::config::urls::Url;
 use crate::frontend::http::wait::{Reason, Wait};
 use crate::frontend::status_page::report::{
@@ -35,9 +35,9 @@ fn cluster(ids: &str) -> Vec<Report> {
 }
 
 fn findings(reports: Vec<Report>) -> Vec<Finding> {
-    diagnose(&Survey {
+    diagnose(&ClusterReports {
         reports,
-        ..Survey::default()
+        ..ClusterReports::default()
     })
 }
 
@@ -151,10 +151,10 @@ fn a_member_that_waits_has_one_finding_and_is_not_told_to_force_if_it_is_cut_off
             member_id: Some("c".to_owned()),
             wait: Wait::named(reason),
         }];
-        let found = diagnose(&Survey {
+        let found = diagnose(&ClusterReports {
             reports,
             waiting,
-            ..Survey::default()
+            ..ClusterReports::default()
         });
         let found: Vec<_> = found
             .iter()
@@ -169,10 +169,10 @@ fn a_lost_quorum_comes_before_the_remedies_that_need_one() {
     let mut reports = cluster("abc");
     reports.truncate(1);
     fail(&mut reports, "**", "");
-    let found = diagnose(&Survey {
+    let found = diagnose(&ClusterReports {
         reports,
         failed_endpoints: vec![(Url::parse("http://c:2379").unwrap(), "refused".to_owned())],
-        ..Survey::default()
+        ..ClusterReports::default()
     });
     let checks: Vec<_> = found.iter().map(|it| &*it.check).collect();
     assert_eq!(checks, ["no_leader", "endpoint", "unreachable", "unreachable"]);
@@ -364,9 +364,9 @@ fn the_remedy_for_an_endpoint_names_the_certificate_that_failed() {
         ("Connection refused (os error 111)", "Check that the member runs"),
     ] {
         let url = Url::parse("https://10.0.0.1:2379").unwrap();
-        let found = diagnose(&Survey {
+        let found = diagnose(&ClusterReports {
             failed_endpoints: vec![(url, cause.to_owned())],
-            ..Survey::default()
+            ..ClusterReports::default()
         });
         assert!(found[0].remedy.contains(advice), "{cause}: {found:?}");
     }
@@ -427,10 +427,10 @@ fn a_distant_witness_is_no_finding_and_a_cluster_of_witnesses_is_a_fault() {
             reports[0].members[2].clone(),
             "it advertises no client URL".to_owned(),
         )];
-        let findings = diagnose(&Survey {
+        let findings = diagnose(&ClusterReports {
             reports,
             unchecked,
-            ..Survey::default()
+            ..ClusterReports::default()
         });
         findings.into_iter().map(|found| found.check).collect::<Vec<_>>()
     };

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::decision::{Data, Disk, Evidence, Facts, Mark, Outcome, Peers, decide};
-use super::gather::peers::{Survey, request_timeout};
+use super::gather::peers::{PeerProbe, request_timeout};
 use super::{ServerError, gather, plan};
 use crate::config::Settings;
 use crate::config::bootstrap::Bootstrap;
@@ -53,7 +53,7 @@ pub(super) struct Preparation<'p> {
     /// The peer URLs from a directory that was set aside.
     former_peers: Vec<String>,
     /// The newest round of requests, unless an action or a pause has outdated it.
-    peers: Option<(Survey, Peers)>,
+    peers: Option<(PeerProbe, Peers)>,
     first_asked: Option<Instant>,
     /// When `--self-add-rejoin-delay` ends.
     rejoins_at: Option<Instant>,
@@ -256,8 +256,8 @@ impl<'p> Preparation<'p> {
 
     async fn ask(&mut self, disk: &Disk) -> Result<(), ServerError> {
         let settings = self.settings;
-        let survey = match self.claim()?.recorded() {
-            Some(recorded) if disk.data == Data::Used => Survey::with_data(
+        let probe = match self.claim()?.recorded() {
+            Some(recorded) if disk.data == Data::Used => PeerProbe::with_data(
                 settings,
                 recorded.identity,
                 gather::disk::records(&settings.config).peer_urls,
@@ -267,12 +267,12 @@ impl<'p> Preparation<'p> {
                     Some(initial) => initial,
                     None => self.begin_without_data(disk).await?,
                 };
-                Survey::without_data(settings, self.initial.insert(initial), &self.former_peers)
+                PeerProbe::without_data(settings, self.initial.insert(initial), &self.former_peers)
             }
         };
         self.first_asked.get_or_insert_with(Instant::now);
-        let peers = survey.ask(self.transport).await;
-        self.peers = Some((survey, peers));
+        let peers = probe.ask(self.transport).await;
+        self.peers = Some((probe, peers));
         Ok(())
     }
 

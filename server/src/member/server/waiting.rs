@@ -3,7 +3,7 @@
 use kelson_raft::network::transport::Transport;
 use kelson_raft::node::Node;
 
-use super::gather::peers::Survey;
+use super::gather::peers::PeerProbe;
 use super::plan;
 use super::prepare::RETRY_PAUSE;
 use crate::config::Settings;
@@ -46,12 +46,12 @@ pub(super) async fn superseded(settings: &Settings, node: &Node, transport: &dyn
         && node.is_empty()
         && let Ok(initial) = plan::initial_cluster(settings).await
     {
-        let survey = Survey::without_data(settings, &initial, &[]);
+        let probe = PeerProbe::without_data(settings, &initial, &[]);
         // A record that is set already is from a start that crashed before it had discarded the directory.
         let mut is_superseded = Marks::of(config).is_cluster_known().unwrap_or(false);
         while !is_superseded && node.is_empty() {
             tokio::time::sleep(RETRY_PAUSE).await;
-            is_superseded = survey
+            is_superseded = probe
                 .ask(transport)
                 .await
                 .newest()

@@ -30,7 +30,7 @@ pub(super) use self::queue::Body;
 use self::queue::Queue;
 use self::seals::Seals;
 pub(super) use self::survey::Findings;
-use self::survey::Survey;
+use self::survey::TimelineSurvey;
 use super::metrics::Task;
 use crate::archive::name::{Base, File};
 
@@ -188,7 +188,7 @@ enum Course {
     Barred(Option<Instant>),
     /// There is none. One is proposed at that time, or is being proposed.
     Beginning(Option<Instant>),
-    Following(Box<Survey>),
+    Following(Box<TimelineSurvey>),
 }
 
 /// A graceful shutdown.
@@ -360,7 +360,7 @@ impl Machine {
             (Some(open), Course::Following(survey)) if survey.timeline() == open.timeline => {}
             (Some(open), _) => {
                 self.proofs.begin(open.timeline, open.start, self.queue.spans());
-                let mut survey = Survey::new(open.timeline, now);
+                let mut survey = TimelineSurvey::new(open.timeline, now);
                 if let Some(stop) = &self.stop {
                     survey.hurry(now, stop.is_alone, &mut self.actions);
                 }

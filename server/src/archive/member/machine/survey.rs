@@ -1,4 +1,4 @@
-//! [`Survey`]: lists one timeline and acts on what it finds: it leaves the timeline, takes a base, or prunes.
+//! [`TimelineSurvey`]: lists one timeline and acts on what it finds: it leaves the timeline, takes a base, or prunes.
 //!
 //! A copy of a cluster has its timeline too. So a process writes nothing until a listing has shown that the timeline's newest
 //! segment is of its own history. If it is not, the cluster begins another timeline, and leaves the files alone.
@@ -113,7 +113,7 @@ enum Duty {
 }
 
 /// What a member knows about one timeline, and what it is doing about it.
-pub(super) struct Survey {
+pub(super) struct TimelineSurvey {
     timeline: u64,
     stage: Stage,
     duty: Duty,
@@ -132,7 +132,7 @@ pub(super) struct Survey {
     last_listing: Option<(File, u64)>,
 }
 
-impl Survey {
+impl TimelineSurvey {
     pub(super) fn new(timeline: u64, now: Instant) -> Self {
         Self {
             timeline,

@@ -76,7 +76,7 @@ fn a_timeline_is_own_only_if_its_newest_end_is_proven() {
             proofs.begin(TIMELINE, boundary(index, history), std::iter::empty());
         }
         let passed = listing.ends().filter_map(place).collect();
-        let history = Survey::new(TIMELINE, Instant::now()).history_of(&listing, &passed, &proofs);
+        let history = TimelineSurvey::new(TIMELINE, Instant::now()).history_of(&listing, &passed, &proofs);
         assert_eq!(history, expected, "{spans:?} {known:?} {saved:?}");
     }
 }

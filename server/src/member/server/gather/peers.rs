@@ -1,4 +1,4 @@
-//! [`Survey`]: asks what runs at the peers' URLs, be it Kelson or etcd.
+//! [`PeerProbe`]: asks what runs at the peers' URLs, be it Kelson or etcd.
 
 use std::io;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::member::server::decision::{Listing, Peer, PeerState, Peers, View};
 
 /// The peers to ask, and who asks.
 #[derive(Clone)]
-pub(in crate::member::server) struct Survey {
+pub(in crate::member::server) struct PeerProbe {
     own: Identity,
     name: String,
     /// Sorted.
@@ -45,8 +45,8 @@ pub(in crate::member::server) fn request_timeout(config: &Config) -> Duration {
     4 * config.cluster.election_timeout + Duration::from_secs(1)
 }
 
-impl Survey {
-    /// Returns the survey of a member without data. It also asks `former_peers`.
+impl PeerProbe {
+    /// Returns the probe of a member without data. It also asks `former_peers`.
     pub(in crate::member::server) fn without_data(
         settings: &Settings,
         initial: &Bootstrap,
@@ -63,7 +63,7 @@ impl Survey {
             member_id: initial.member_id,
             cluster_id: initial.cluster_id,
         };
-        let mut survey = Self {
+        let mut probe = Self {
             peer_urls: urls_where(true),
             listed: initial.members.len(),
             needs_one_quorum: true,
@@ -71,12 +71,12 @@ impl Survey {
         };
         // A founder must not be slow to start beside hosts that are still down. Its node checks each peer that it meets.
         if !super::flags(settings).joins() {
-            survey.timeout = settings.config.cluster.election_timeout + Duration::from_secs(1);
+            probe.timeout = settings.config.cluster.election_timeout + Duration::from_secs(1);
         }
-        survey
+        probe
     }
 
-    /// Returns the survey of the member `own`, which has recorded `urls` of its peers. Its flags may be newer.
+    /// Returns the probe of the member `own`, which has recorded `urls` of its peers. Its flags may be newer.
     pub(in crate::member::server) fn with_data(
         settings: &Settings,
         own: Identity,
@@ -215,9 +215,9 @@ impl Survey {
         if description.cluster.members.is_empty() {
             return Ok(PeerState::Joining);
         }
-        let (survey, url) = (self.clone(), url.to_owned());
+        let (probe, url) = (self.clone(), url.to_owned());
         // Comparing URLs may resolve names.
-        let view = spawn_blocking(move || survey.view_of(&url, &description)).await;
+        let view = spawn_blocking(move || probe.view_of(&url, &description)).await;
         view.map(PeerState::Member).map_err(io::Error::other)
     }
 
@@ -305,10 +305,10 @@ mod tests {
             (true, false, "http://127.0.0.1:3", true, true),
             (true, false, "http://127.0.0.1:3", false, false),
         ] {
-            let survey = Survey {
+            let probe = PeerProbe {
                 self_heal,
                 self_add,
-                ..Survey::new(&settings, own, Vec::new(), Vec::new())
+                ..PeerProbe::new(&settings, own, Vec::new(), Vec::new())
             };
             let member = ClusterMember {
                 id: 5,
@@ -317,7 +317,7 @@ mod tests {
                 is_voter: true,
                 has_run,
             };
-            let listing = survey.listing_in(&ClusterReply {
+            let listing = probe.listing_in(&ClusterReply {
                 members: vec![member],
                 ..ClusterReply::default()
             });
