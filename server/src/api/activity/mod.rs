@@ -1,11 +1,11 @@
 //! [`Activity`]: what a member remembers of its clients' requests, for the status page and the log.
 //!
-//! The router keeps a [`Trace`] of each call. A call that ends in time costs one counter increment (`latencies.rs`).
+//! The router keeps a [`CallTimer`] for each call. A call that ends in time costs one counter increment (`latencies.rs`).
 //! Only a slow one is described (`content.rs`), logged and kept.
 
 mod content;
 mod latencies;
-mod trace;
+mod timer;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::latencies::Distribution;
 use self::latencies::Latencies;
-pub(crate) use self::trace::Trace;
+pub(crate) use self::timer::CallTimer;
 use crate::security::auth::wall_time;
 
 /// Number of slow requests that are kept.

@@ -29,7 +29,7 @@ use tower::Service;
 
 use self::admission::Admission;
 use self::precheck::Learner;
-use crate::api::activity::Trace;
+use crate::api::activity::CallTimer;
 use crate::api::services::concurrency::{election, lock};
 use crate::api::services::kv::Reply;
 use crate::api::services::{
@@ -99,7 +99,7 @@ struct Call<'a> {
     headers: HeaderMap,
     messages: Messages<RequestBody>,
     admission: &'a mut Admission,
-    trace: &'a mut Trace,
+    timer: &'a mut CallTimer,
 }
 
 impl Call<'_> {
@@ -115,7 +115,7 @@ impl Call<'_> {
     async fn encoded_request(&mut self) -> Result<Bytes, ClientError> {
         let wire = self.messages.single_encoded().await?;
         self.admission.request_bytes = wire.len();
-        self.trace.request = Some(wire.clone());
+        self.timer.request = Some(wire.clone());
         Ok(wire)
     }
 
@@ -123,10 +123,10 @@ impl Call<'_> {
     async fn admit(&mut self, learner: Learner) -> Result<(), ClientError> {
         precheck::admit(&self.context, &self.headers, learner)?;
         self.admission
-            .admit(&mut self.context, &self.headers, self.trace.began)
+            .admit(&mut self.context, &self.headers, self.timer.began)
             .await?;
         self.context.flow().add_load(CALL_COST_BYTES);
-        self.trace.user = self.context.actor().map(|actor| actor.name.clone());
+        self.timer.user = self.context.actor().map(|actor| actor.name.clone());
         Ok(())
     }
 }
@@ -156,7 +156,7 @@ async fn answer(
     let meter = context.grpc.begin(parts.uri.path(), &parts.headers);
     let tally = meter.as_ref().map(|meter| meter.tally().clone());
     let expected = context.limits.warning_unary_request_duration;
-    let mut trace = Trace::begin(context.shared.activity.clone(), admission.rpc, peer, expected);
+    let mut timer = CallTimer::begin(context.shared.activity.clone(), admission.rpc, peer, expected);
     let source = admission.connection().map(|connection| Source {
         connection: connection.clone(),
         fairness: context.shared.fairness.clone(),
@@ -168,7 +168,7 @@ async fn answer(
         context,
         headers: parts.headers,
         admission: &mut admission,
-        trace: &mut trace,
+        timer: &mut timer,
     };
     let answer = dispatch(parts.uri.path(), call).await;
     if let Some(bytes) = answer
@@ -181,11 +181,11 @@ async fn answer(
     span.answered(answer.as_ref().err());
     admission.finish(answer.as_ref().err());
     // Streams have only been opened here, whatever they do later.
-    trace.outcome = match &answer {
+    timer.outcome = match &answer {
         Ok(response) => Ok(response.body().message_bytes()),
         Err(error) => Err(error.clone()),
     };
-    drop(trace);
+    drop(timer);
     match answer {
         Ok(response) => response.map(|body| body.metered(meter)),
         Err(error) => {
@@ -416,7 +416,7 @@ async fn admit_txn(call: &mut Call<'_>) -> Result<TxnRequest, ClientError> {
         return Ok(request);
     }
     // The log of slow requests would decode it.
-    call.trace.request = None;
+    call.timer.request = None;
     call.admit(Learner::Refuses).await?;
     operations.ok_or(ClientError::TooManyOps)?;
     let decoding = call.context.long_read(move || Ok(decode_txn(&wire)));

@@ -1,4 +1,4 @@
-//! [`Trace`]: times one call, and reports it if it is slow.
+//! [`CallTimer`]: times one call, and reports it if it is slow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::rpc::grpc::is_endless;
 use crate::security::auth::{Peer, wall_time};
 
 /// A call in flight. It is recorded when it is dropped, so a call whose client gave up waiting is reported too.
-pub(crate) struct Trace {
+pub(crate) struct CallTimer {
     activity: Arc<Activity>,
     rpc: &'static str,
     pub began: Instant,
@@ -27,7 +27,7 @@ pub(crate) struct Trace {
     pub outcome: Result<Option<usize>, ClientError>,
 }
 
-impl Trace {
+impl CallTimer {
     /// Begins a call to `rpc`, which is slow if it takes longer than `expected`.
     pub(crate) fn begin(
         activity: Arc<Activity>,
@@ -89,7 +89,7 @@ impl Trace {
     }
 }
 
-impl Drop for Trace {
+impl Drop for CallTimer {
     fn drop(&mut self) {
         let took = self.began.elapsed();
         self.activity.count(self.rpc, took, self.outcome.is_err());
@@ -107,7 +107,7 @@ mod tests {
     async fn only_slow_calls_are_kept_also_when_cancelled_and_only_the_newest() {
         let activity = Arc::new(Activity::default());
         let call = async |rpc, millis| {
-            let _trace = Trace::begin(activity.clone(), rpc, None, Duration::from_millis(10));
+            let _timer = CallTimer::begin(activity.clone(), rpc, None, Duration::from_millis(10));
             tokio::time::advance(Duration::from_millis(millis)).await;
         };
         for millis in 1..=40 {
