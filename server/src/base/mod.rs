@@ -1,7 +1,8 @@
-//! What depends on no other part of the server: sockets, threads and descriptors, keys and secrets, the versions, and
-//! the differences between operating systems.
+//! What depends on no other part of the server: sockets, threads and descriptors, keys and secrets, the versions,
+//! the wall clock, and the differences between operating systems.
 
 pub(crate) mod blocking;
+pub(crate) mod clock;
 pub mod descriptors;
 pub(crate) mod encryption;
 pub(crate) mod envelope;

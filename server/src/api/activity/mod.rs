@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 pub(crate) use self::latencies::Distribution;
 use self::latencies::Latencies;
 pub(crate) use self::timer::CallTimer;
-use crate::security::auth::wall_time;
+use crate::base::clock::wall_time;
 
 /// Number of slow requests that are kept.
 const SLOW_REQUESTS_MAX: usize = 20;

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Activity, SlowRequest, content};
+use crate::base::clock::wall_time;
 use crate::base::key_text::bounded;
 use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::is_endless;
-use crate::security::auth::{Peer, wall_time};
+use crate::security::auth::Peer;
 
 /// A call in flight. It is recorded when it is dropped, so a call whose client gave up waiting is reported too.
 pub(crate) struct CallTimer {

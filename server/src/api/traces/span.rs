@@ -9,8 +9,8 @@ use opentelemetry_sdk::trace::SdkTracer;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::base::clock::wall_time;
 use crate::rpc::errors::ClientError;
-use crate::security::auth::wall_time;
 
 /// A span that ends when its last clone and its last child are dropped. The default records nothing, and neither do its
 /// children.

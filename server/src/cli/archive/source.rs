@@ -11,6 +11,7 @@ use crate::archive::reader::{Reader, Restored};
 use crate::archive::route::{Rival, Route, Target, selects};
 use crate::archive::s3::{TOOL_PATIENCE, User};
 use crate::archive::{name, time};
+use crate::base::clock::wall_time;
 use crate::base::key_text::printable;
 use crate::base::runtime::Runtime;
 use crate::cli::arguments::Arguments;
@@ -157,7 +158,7 @@ pub(super) fn time_of(arguments: &Arguments, name: &str) -> Result<Option<u64>, 
 }
 
 pub(super) fn now_ms() -> u64 {
-    u64::try_from(crate::security::auth::wall_time().as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(wall_time().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the filter for the keys that begin with `prefix`.

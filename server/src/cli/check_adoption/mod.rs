@@ -16,6 +16,7 @@ use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 
 use self::members::MemberFindings;
+use crate::base::clock::wall_time;
 use crate::base::key_text::printable;
 use crate::base::runtime::Runtime;
 use crate::cli::arguments::Arguments;
@@ -26,7 +27,7 @@ use crate::config::{Config, Settings};
 use crate::import::adoption::{self, Source, V2_KEYS};
 use crate::import::shadow_dir::ShadowDir;
 use crate::member::server::{gather, listeners};
-use crate::security::auth::{Authenticator, wall_time};
+use crate::security::auth::Authenticator;
 use crate::security::tls::expiry;
 use crate::security::tls::peers::PeerTransport;
 

@@ -13,9 +13,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
+use crate::base::clock::wall_time;
 use crate::config::urls::Url;
 use crate::frontend::metrics::Text;
-use crate::security::auth::wall_time;
 
 /// Most connections at a time on one listener.
 const CONNECTIONS_MAX: usize = 16;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::Text;
 use crate::archive::member::{ArchiveMetrics, Task};
-use crate::security::auth::wall_time;
+use crate::base::clock::wall_time;
 
 /// Writes the metrics. They exist without an archive too, with the value 0.
 pub(super) fn write(text: &mut Text, metrics: &ArchiveMetrics) {

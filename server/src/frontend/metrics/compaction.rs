@@ -3,7 +3,7 @@
 use kelson_raft::metrics::CompactionMetrics;
 
 use super::Text;
-use crate::security::auth::wall_time;
+use crate::base::clock::wall_time;
 
 pub(super) fn write(text: &mut Text, metrics: &CompactionMetrics) {
     text.counter(

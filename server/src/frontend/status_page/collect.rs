@@ -16,13 +16,13 @@ use super::{problems, writes};
 use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
 use crate::archive::member::Task;
+use crate::base::clock::wall_time;
 use crate::base::key_text::{self, bounded};
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::config::prefix_rules::Flaw;
 use crate::config::urls::Url;
 use crate::config::{self, Config};
 use crate::rpc::fairness::ClientLoad;
-use crate::security::auth::wall_time;
 use crate::security::tls::{Certificates, Expiry};
 use crate::watch::SlowWatcher;
 
@@ -371,7 +371,7 @@ fn backup(context: &ServiceContext) -> report::Backup {
 fn archive(context: &ServiceContext) -> Option<report::Archive> {
     let metrics = &context.shared.archive;
     Some(report::Archive {
-        age_seconds: metrics.age(crate::security::auth::wall_time())?.as_secs(),
+        age_seconds: metrics.age(wall_time())?.as_secs(),
         timeline: context
             .reader()
             .timeline()

@@ -12,7 +12,7 @@ use super::report::{Point, millis};
 use super::writes::{self, Write};
 use crate::api::activity::Counts;
 use crate::api::services::ServiceContext;
-use crate::security::auth::wall_time;
+use crate::base::clock::wall_time;
 
 /// Time between two samples.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -23,7 +23,7 @@ use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::feature_level::FeatureLevel;
 
 use self::audit::AuditLog;
-pub(crate) use self::now::{Now, wall_time};
+pub(crate) use self::now::Now;
 pub(crate) use self::passwords::{Passwords, hash_password};
 pub(crate) use self::peer::Peer;
 pub(crate) use self::time_exchange::{CLOCK_SKEW_MS_MAX, TimeExchange};

@@ -1,9 +1,11 @@
 //! [`Now`]: one moment, by the wall clock and by the monotonic clock.
 
 use std::sync::LazyLock;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::base::clock::wall_time;
 
 /// One moment, by both clocks of this process.
 #[derive(Clone, Copy, Debug)]
@@ -23,15 +25,6 @@ impl Now {
             monotonic: ORIGIN.elapsed(),
         }
     }
-}
-
-/// Returns the time since the Unix epoch.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "JWTs, certificates and reports name dates"
-)]
-pub(crate) fn wall_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Returns `time` in whole milliseconds, or `u64::MAX` if it is longer than that.

@@ -13,8 +13,8 @@ use super::Acceptor;
 use super::certificate::parse;
 use super::peers::PeerTransport;
 use crate::base::blocking::spawn_blocking;
+use crate::base::clock::wall_time;
 use crate::config::tls::Security;
-use crate::security::auth::wall_time;
 
 /// Time between two checks of the files, each of which costs one `stat` per file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

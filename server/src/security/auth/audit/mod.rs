@@ -15,7 +15,8 @@ use kelson_storage::member::MemberRecord;
 use serde_json::{Value, json};
 
 use self::targets::Targets;
-use super::{Peer, wall_time};
+use super::Peer;
+use crate::base::clock::wall_time;
 use crate::config::{LogOutput, LogRotation};
 use crate::logging::LineLog;
 use crate::rpc::errors::ClientError;
