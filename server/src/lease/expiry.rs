@@ -362,13 +362,9 @@ fn deadline(now: Instant, ttl: i64) -> Instant {
 
 /// `now` as the wall clock has it, given that both agreed when this was first asked.
 #[cfg(feature = "mutants")]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the planted bug `lease-on-wall-clock` is to use this very clock"
-)]
 fn on_the_wall_clock(now: Instant) -> Instant {
-    use std::time::SystemTime;
-    static AGREED: std::sync::OnceLock<(Instant, SystemTime)> = std::sync::OnceLock::new();
-    let (instant, time) = AGREED.get_or_init(|| (now, SystemTime::now()));
-    *instant + time.elapsed().unwrap_or_default()
+    use crate::base::clock::wall_time;
+    static AGREED: std::sync::OnceLock<(Instant, Duration)> = std::sync::OnceLock::new();
+    let (instant, time) = AGREED.get_or_init(|| (now, wall_time()));
+    *instant + wall_time().saturating_sub(*time)
 }

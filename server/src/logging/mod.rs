@@ -14,7 +14,7 @@ pub(crate) mod rotation;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
@@ -24,6 +24,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use self::output::Output;
 use self::queue::Queue;
 use self::repeats::Repeats;
+use crate::base::clock::wall_time;
 use crate::config::{LogFormat, LogLevel, LogRotation, LogSettings};
 
 /// Target of an `error!` after which the process ends: written with etcd's level `fatal`, at every `--log-level`.
@@ -180,7 +181,7 @@ impl Writer {
     fn open(settings: &LogSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
         let format = settings.format;
         let start = |output| {
-            let report = move |lines| line::drop_report(format, wall_clock(), lines);
+            let report = move |lines| line::drop_report(format, wall_time(), lines);
             Queue::start(Output::open(output, rotation)?, report)
                 .map_err(|error| format!("cannot start the logging thread: {error}"))
         };
@@ -195,7 +196,7 @@ impl Writer {
 
 impl<S: Subscriber> Layer<S> for Writer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let now = wall_clock();
+        let now = wall_time();
         let metadata = event.metadata();
         let is_fatal = metadata.target() == FATAL;
         if !is_fatal && !self.sampler.admits(metadata.callsite(), now.as_secs()) {
@@ -208,15 +209,6 @@ impl<S: Subscriber> Layer<S> for Writer {
             }
         });
     }
-}
-
-/// Time since the Unix epoch, for time stamps alone.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a time stamp for people; decides nothing"
-)]
-fn wall_clock() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Keeps a message that repeats without end from filling the disk.

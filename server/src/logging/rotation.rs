@@ -18,7 +18,7 @@ use flate2::write::GzEncoder;
 use kelson_storage::disk::owner;
 
 use super::output::FILE_MODE;
-use super::wall_clock;
+use crate::base::clock::wall_time;
 use crate::config::LogRotation;
 
 /// The form of the time in the name of an old file, with `0` for each digit. Such names sort by time.
@@ -53,7 +53,7 @@ impl RotatingFile {
         let old = files.clone();
         let cleaning = move || {
             for () in requests {
-                if let Err(error) = old.clean_up(wall_clock()) {
+                if let Err(error) = old.clean_up(wall_time()) {
                     tracing::warn!(path = %old.path.display(), %error, "cannot clean up rotated log files");
                 }
             }
@@ -80,7 +80,7 @@ impl Write for RotatingFile {
         // Asked each time, because another program may truncate the file.
         let size = file.metadata()?.len();
         if size > 0 && size + bytes.len() as u64 > self.files.settings.file_bytes_max {
-            self.files.retire_current(wall_clock())?;
+            self.files.retire_current(wall_time())?;
             let _ = self.clean_up.try_send(());
             file = self.files.open_current(self.mode)?;
         }

@@ -12,7 +12,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use kelson_raft::node::Node;
 use kelson_storage::error::Fault;
@@ -30,6 +30,7 @@ use super::freshness::Freshness;
 use super::space::own_directories;
 use super::stream::{SnapshotError, SnapshotStream};
 use crate::base::blocking::spawn_blocking;
+use crate::base::clock::wall_time;
 use crate::base::envelope::{Packer, Recipients};
 use crate::config::{AutoBackup, Settings};
 
@@ -117,7 +118,8 @@ impl Schedule {
         // If the directory cannot be read, the first attempt reports it.
         let newest = self.newest_success().await.unwrap_or(0);
         self.metrics.last_success.store(newest, Ordering::Relaxed);
-        let mut pause = interval.saturating_sub(Duration::from_secs(unix_seconds().saturating_sub(newest)));
+        let mut pause =
+            interval.saturating_sub(Duration::from_secs(wall_time().as_secs().saturating_sub(newest)));
         loop {
             tokio::time::sleep(pause).await;
             let began = Instant::now();
@@ -136,7 +138,7 @@ impl Schedule {
     async fn newest_success(&mut self) -> Result<u64, BackupError> {
         let (catalog, found) = self.scan().await?;
         // A file from the future would postpone every backup and silence the alert.
-        let counts = |backup: &Backup| !backup.is_stale && backup.time <= unix_seconds();
+        let counts = |backup: &Backup| !backup.is_stale && backup.time <= wall_time().as_secs();
         let newest = found
             .into_iter()
             .rfind(|backup| counts(backup) && catalog.lock().contains(*backup));
@@ -258,7 +260,7 @@ impl Schedule {
 /// Returns the time in Unix seconds, once it is that of no backup in `found`. A backup never replaces another.
 async fn unused_time(found: &[Backup]) -> u64 {
     loop {
-        let time = unix_seconds();
+        let time = wall_time().as_secs();
         if found.iter().all(|backup| backup.time != time) {
             return time;
         }
@@ -273,14 +275,4 @@ async fn blocking<T: Send + 'static>(
     Ok(spawn_blocking(work)
         .await
         .map_err(|_| SnapshotError::Unavailable)??)
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "backups are named and aged by wall time"
-)]
-fn unix_seconds() -> u64 {
-    SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
 }

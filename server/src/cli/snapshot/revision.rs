@@ -4,10 +4,9 @@
 //! clients have seen, including those of an earlier restore from the same file, of which the file knows nothing. Only
 //! a clock that is read once gives both: by the operator for `--new-revision`, or by the restore of a single member.
 
-use std::time::SystemTime;
-
 use kelson_storage::etcd::{Database, Rewrite};
 
+use crate::base::clock::wall_time;
 use crate::cli::arguments::Arguments;
 use crate::cli::output::CommandError;
 use crate::config::bootstrap::Bootstrap;
@@ -133,14 +132,9 @@ fn clock_revision(microseconds: u64, floor: u64) -> u64 {
     }
 }
 
-/// Returns the Unix time in microseconds.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "only wall time orders two restores from one file"
-)]
+/// Returns the Unix time in microseconds. Only the wall clock orders two restores from one file.
 fn unix_microseconds() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(0))
+    u64::try_from(wall_time().as_micros()).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::in_plain_words;
 use super::reload::Reloaded;
 use super::revocation::CrlFile;
 use super::verifiers::{ClientVerifier, ServerVerifier};
+use crate::base::clock::wall_time;
 use crate::config::tls::TlsSettings;
 use crate::config::tls_policy::Policy;
 
@@ -81,7 +82,7 @@ impl Presented {
         Self {
             chain: chain.unwrap_or_default().to_vec(),
             dialed,
-            at: UnixTime::now(),
+            at: UnixTime::since_unix_epoch(wall_time()),
         }
     }
 }

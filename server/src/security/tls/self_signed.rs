@@ -11,6 +11,7 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
+use crate::base::clock::wall_time;
 use crate::config::tls::KeyPairFiles;
 
 /// Days of a year of `--self-signed-cert-validity`. Source: etcd `SelfCert`.
@@ -59,7 +60,7 @@ fn generate(hosts: &[String], years: u64) -> Result<(String, String), rcgen::Err
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    let now = OffsetDateTime::now_utc();
+    let now = OffsetDateTime::UNIX_EPOCH + wall_time();
     let days = i64::try_from(years)
         .unwrap_or(i64::MAX)
         .saturating_mul(DAYS_PER_YEAR);
