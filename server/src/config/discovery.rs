@@ -24,7 +24,7 @@ const SERVICE_FLAGS: [&str; 9] = [
 ];
 
 /// Where the founding members are listed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Discovery {
     /// In the SRV records of `domain`. `suffix` is empty, or `-` and `--discovery-srv-name`.
     Srv { domain: String, suffix: String },
@@ -33,7 +33,7 @@ pub(crate) enum Discovery {
 }
 
 /// How to reach the cluster that serves v3 discovery.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Service {
     pub endpoints: Vec<Url>,
     /// `--discovery-token`. Unlike `--initial-cluster-token`, which it replaces, it is never logged.

@@ -13,7 +13,7 @@ const INSTANCE_BYTES_MAX: usize = 256;
 const SEEDS_MAX: usize = 64;
 
 /// The settings of a member with `--self-add`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SelfAdd {
     /// `--self-add-instance`; may be empty.
     pub instance: String,

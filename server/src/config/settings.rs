@@ -31,6 +31,16 @@ const TOKEN_BYTES_MAX: usize = 256;
 pub struct Settings {
     /// The settings that release 0.2.0 has.
     pub config: Config,
+    pub(crate) later: LaterSettings,
+    /// The command line without the program's name and without credentials.
+    pub(crate) arguments: Vec<String>,
+}
+
+/// The settings added after release 0.2.0. A new setting is a field here, which [`LaterSettings::of`] reads.
+///
+/// The default of each field's type must be the default of its flag.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct LaterSettings {
     pub(crate) leases: LeaseSettings,
     /// `--shadow-dir`: the copy from which an adoption starts.
     pub(crate) shadow_dir: Option<PathBuf>,
@@ -41,8 +51,8 @@ pub struct Settings {
     pub(crate) leader_priority: LeaderPriority,
     /// `--replica`.
     pub(crate) has_replica_flag: bool,
-    /// `--fairness`.
-    pub(crate) is_fair: bool,
+    /// `--fairness=false`.
+    pub(crate) is_fairness_off: bool,
     pub(crate) discovery: Option<Discovery>,
     pub(crate) self_add: Option<SelfAdd>,
     /// `--restored`.
@@ -50,8 +60,45 @@ pub struct Settings {
     pub(crate) traces: Option<TraceSettings>,
     /// `--auth-root-password-file`.
     pub(crate) root_password_file: Option<PathBuf>,
-    /// The command line without the program's name and without credentials.
-    pub(crate) arguments: Vec<String>,
+}
+
+impl LaterSettings {
+    /// Reads the flags, and sets what they imply in `config`.
+    fn of(values: &Values, config: &mut Config, notes: &mut Vec<Note>) -> Result<Self, String> {
+        let leases = validate::leases(values)?;
+        let path = |name| {
+            Some(values.text(name))
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from)
+        };
+        let restored = Some(values.text("restored")).filter(|token| !token.is_empty());
+        if restored
+            .as_ref()
+            .is_some_and(|token| token.len() > TOKEN_BYTES_MAX)
+        {
+            return Err(format!("--restored has at most {TOKEN_BYTES_MAX} bytes"));
+        }
+        let storage = StorageSettings {
+            compresses: values.bool("compression"),
+            keys: KeySource::of(|name| values.text(name))?,
+        };
+        let quotas = QuotaSettings::of(values, config, notes)?;
+        Ok(Self {
+            storage,
+            quotas,
+            has_replica_flag: validate::replica(values)?,
+            leader_priority: validate::leader_priority(values)?,
+            archive: ArchiveSettings::of(values)?,
+            is_fairness_off: !values.bool("fairness"),
+            discovery: Discovery::of(values, config, notes)?,
+            self_add: SelfAdd::of(values, config)?,
+            traces: TraceSettings::of(values, &config.name, notes)?,
+            root_password_file: path("auth-root-password-file"),
+            shadow_dir: path("shadow-dir"),
+            leases,
+            restored,
+        })
+    }
 }
 
 /// How the member stores its data.
@@ -144,94 +191,28 @@ impl Settings {
         let mut values = Values::read(arguments, environment)?;
         let mut notes = values.take_notes();
         let mut config = validate::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
-        let leases = validate::leases(&values).map_err(Ending::Invalid)?;
-        let path = |name| {
-            Some(values.text(name))
-                .filter(|path| !path.is_empty())
-                .map(PathBuf::from)
+        let later = LaterSettings::of(&values, &mut config, &mut notes).map_err(Ending::Invalid)?;
+        let settings = Self {
+            config,
+            later,
+            arguments: redacted(arguments),
         };
-        let restored = Some(values.text("restored")).filter(|token| !token.is_empty());
-        if restored
-            .as_ref()
-            .is_some_and(|token| token.len() > TOKEN_BYTES_MAX)
-        {
-            return Err(Ending::Invalid(format!(
-                "--restored has at most {TOKEN_BYTES_MAX} bytes"
-            )));
-        }
-        let storage = StorageSettings {
-            compresses: values.bool("compression"),
-            keys: KeySource::of(|name| values.text(name)).map_err(Ending::Invalid)?,
-        };
-        let quotas = QuotaSettings::of(&values, &config, &notes).map_err(Ending::Invalid)?;
-        Ok((
-            Self {
-                storage,
-                quotas,
-                has_replica_flag: validate::replica(&values).map_err(Ending::Invalid)?,
-                leader_priority: validate::leader_priority(&values).map_err(Ending::Invalid)?,
-                archive: ArchiveSettings::of(&values).map_err(Ending::Invalid)?,
-                is_fair: values.bool("fairness"),
-                discovery: Discovery::of(&values, &mut config, &mut notes).map_err(Ending::Invalid)?,
-                self_add: SelfAdd::of(&values, &config).map_err(Ending::Invalid)?,
-                traces: TraceSettings::of(&values, &config.name, &mut notes).map_err(Ending::Invalid)?,
-                root_password_file: path("auth-root-password-file"),
-                shadow_dir: path("shadow-dir"),
-                arguments: redacted(arguments),
-                config,
-                leases,
-                restored,
-            },
-            notes,
-        ))
+        Ok((settings, notes))
     }
 
     /// Returns the [`Config`], unless that would drop a setting which differs from its default.
     pub(super) fn into_config(self) -> Result<Config, Ending> {
-        let Self {
-            config,
-            leases,
-            shadow_dir,
-            storage,
-            archive,
-            quotas,
-            leader_priority,
-            has_replica_flag,
-            is_fair,
-            discovery,
-            self_add,
-            restored,
-            traces,
-            root_password_file,
-            arguments: _,
-        } = self;
-        if leases != LeaseSettings::default()
-            || shadow_dir.is_some()
-            || storage != StorageSettings::default()
-            || archive != ArchiveSettings::default()
-            || quotas != QuotaSettings::default()
-            || leader_priority != LeaderPriority::default()
-            || has_replica_flag
-            || !is_fair
-            || discovery.is_some()
-            || self_add.is_some()
-            || restored.is_some()
-            || traces.is_some()
-            || root_password_file.is_some()
-        {
-            let why = "a Config cannot hold --lease-checkpoint-interval, --shadow-dir, --compression, --fairness, \
-                       --compact-near-quota, --quota-prefix-bytes, --leader-priority, --witness, --replica, \
-                       --self-add, --restored, --auth-root-password-file, or the --encryption, --archive, --discovery and tracing \
-                       flags; use Settings::load";
+        if self.later != LaterSettings::default() {
+            let why = "a Config cannot hold the settings added after release 0.2.0; use Settings::load";
             return Err(Ending::Invalid(why.to_owned()));
         }
-        Ok(config)
+        Ok(self.config)
     }
 
     /// Returns the time without a renewal after which a lease gets a checkpoint, or `None` if that gate is off.
     pub(crate) fn lease_checkpoint_interval(&self) -> Option<Duration> {
         let is_on = self.config.feature_gates.enabled("LeaseCheckpoint");
-        is_on.then_some(self.leases.checkpoint_interval)
+        is_on.then_some(self.later.leases.checkpoint_interval)
     }
 }
 
@@ -240,19 +221,7 @@ impl From<Config> for Settings {
     fn from(config: Config) -> Self {
         Self {
             config,
-            leases: LeaseSettings::default(),
-            shadow_dir: None,
-            storage: StorageSettings::default(),
-            archive: ArchiveSettings::default(),
-            quotas: QuotaSettings::default(),
-            leader_priority: LeaderPriority::default(),
-            has_replica_flag: false,
-            is_fair: true,
-            discovery: None,
-            self_add: None,
-            restored: None,
-            traces: None,
-            root_password_file: None,
+            later: LaterSettings::default(),
             arguments: Vec::new(),
         }
     }

@@ -835,7 +835,7 @@ fn a_malformed_prefix_rule_stops_the_start() {
         "/a/*/=1\n/b/=-1\n".to_owned(),
     )];
     let (settings, _) = Settings::load(&[], &variable, || None).unwrap();
-    assert_eq!(settings.quotas.prefix_rules.to_string(), "/a/*/=1,/b/=-1");
+    assert_eq!(settings.later.quotas.prefix_rules.to_string(), "/a/*/=1,/b/=-1");
 }
 
 #[test]
@@ -844,14 +844,17 @@ fn a_priority_has_a_range_and_a_witness_excludes_what_contradicts_it() {
         let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
         Settings::load(&words, &[], || None).unwrap().0
     };
-    assert_eq!(settings("--leader-priority=100").leader_priority.number(), 100);
+    assert_eq!(
+        settings("--leader-priority=100").later.leader_priority.number(),
+        100
+    );
     for number in ["-1", "101", "256"] {
         assert!(refused(&format!("--leader-priority={number}")).contains("must be from 0 to 100"));
     }
     let witness = settings("--witness --listen-client-urls=http://0.0.0.0:2379 --force-new-cluster=false");
     assert_eq!(
         (
-            witness.leader_priority.number(),
+            witness.later.leader_priority.number(),
             witness.config.advertise_client_urls.len()
         ),
         (-1, 0)
@@ -879,7 +882,7 @@ fn a_replica_never_bootstraps_and_excludes_the_flags_of_a_voter() {
     ] {
         let (settings, _) =
             Settings::load(&["--replica", harmless].map(str::to_owned), &[], || None).unwrap();
-        assert!(settings.has_replica_flag && settings.config.cluster.joins_existing);
+        assert!(settings.later.has_replica_flag && settings.config.cluster.joins_existing);
     }
     for flag in [
         "--witness=true",

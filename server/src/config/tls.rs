@@ -18,7 +18,7 @@ pub struct KeyPairFiles {
 }
 
 /// TLS towards clients, or towards the other members.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TlsSettings {
     /// `--cert-file` and `--key-file`.

@@ -16,7 +16,7 @@ const FLAGS: [&str; 4] = [
 ];
 
 /// Which calls are traced, and where their spans go.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TraceSettings {
     pub collector: Url,
     pub service_name: String,

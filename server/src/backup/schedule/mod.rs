@@ -87,7 +87,7 @@ impl Schedule {
         metrics: Arc<BackupMetrics>,
         faults: mpsc::UnboundedSender<Fault>,
     ) -> Option<Self> {
-        let (config, recipients) = (&settings.config, settings.archive.recipients.clone());
+        let (config, recipients) = (&settings.config, settings.later.archive.recipients.clone());
         let settings = config.auto_backup.clone()?;
         metrics
             .interval_seconds

@@ -118,7 +118,7 @@ fn check(arguments: &[String], environment: &[(String, String)]) -> (Findings, V
             .map(|survey| Vec::from_iter(survey.difference.clone())),
     ));
     findings.push(("free space", source.map(|source| space(&settings, source))));
-    if let Some(path) = &settings.shadow_dir {
+    if let Some(path) = &settings.later.shadow_dir {
         findings.push((
             "shadow",
             source.map(|source| Vec::from_iter(shadow(path, source).err())),
@@ -193,7 +193,7 @@ fn space(settings: &Settings, source: &Source) -> Vec<String> {
     let config = &settings.config;
     let device = |path: &Path| path.metadata().ok().map(|file| file.dev());
     let is_renamed = |path: &Path| device(path) == device(&config.data_dir) && shadow(path, source).is_ok();
-    let copy_bytes = match settings.shadow_dir.as_deref().is_some_and(is_renamed) {
+    let copy_bytes = match settings.later.shadow_dir.as_deref().is_some_and(is_renamed) {
         true => 0,
         false => source.database.bytes(),
     };

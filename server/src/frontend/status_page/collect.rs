@@ -58,8 +58,8 @@ impl Settings {
             listeners: listeners(&settings.config),
             unsafe_no_fsync: settings.config.unsafe_no_fsync,
             max_learners: settings.config.membership.max_learners,
-            compacts_near_quota: settings.quotas.compacts_near_quota,
-            flawed_rules: settings.quotas.flawed_rules.iter().map(flawed).collect(),
+            compacts_near_quota: settings.later.quotas.compacts_near_quota,
+            flawed_rules: settings.later.quotas.flawed_rules.iter().map(flawed).collect(),
         }
     }
 }

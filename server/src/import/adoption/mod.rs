@@ -97,7 +97,7 @@ pub(crate) async fn adopt(
         _lock: swap.staging.lock()?,
         source,
         swap,
-        shadow_dir: settings.shadow_dir.clone(),
+        shadow_dir: settings.later.shadow_dir.clone(),
         lease_ttl_min: minimum_ttl(config.cluster.election_timeout),
     });
     let own = conversion.clone();

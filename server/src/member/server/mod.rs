@@ -208,7 +208,7 @@ impl Server {
         let config = Arc::new(settings.config.clone());
         let (bound, transport) = Bound::bind(&config).map_err(ServerError::Start)?;
         let root = RootPassword::read(settings).map_err(ServerError::Start)?;
-        let tracer = settings.traces.as_ref().map(Tracer::start).transpose();
+        let tracer = settings.later.traces.as_ref().map(Tracer::start).transpose();
         let tracer = tracer.map_err(ServerError::Start)?;
         let is_removed = found == Some(Mark::Removed);
         let (node, data_dir) = match start_node(settings, &transport, &bound.endpoints, found, host).await {
@@ -248,6 +248,7 @@ impl Server {
         }
         let marks = Marks::of(&config);
         let instance = settings
+            .later
             .self_add
             .as_ref()
             .map(|self_add| marks.set_instance(&self_add.instance));
@@ -282,8 +283,11 @@ impl Server {
             &mut vital,
         );
         context.set_response_memory_bytes(config.response_memory_bytes);
-        context.shared.fairness.set_enabled(settings.is_fair);
-        let rules = &settings.quotas.prefix_rules;
+        context
+            .shared
+            .fairness
+            .set_enabled(!settings.later.is_fairness_off);
+        let rules = &settings.later.quotas.prefix_rules;
         if !rules.all().is_empty() {
             context
                 .shared
@@ -352,7 +356,7 @@ impl Server {
     /// Starts the tasks that look after this member's quota, token keys, backups and archive.
     fn start_member_tasks(&mut self, settings: &Settings, context: &Arc<ServiceContext>) {
         self.spawn_until_drained(quota::watch(context.clone()));
-        if settings.quotas.compacts_near_quota {
+        if settings.later.quotas.compacts_near_quota {
             self.spawn_until_drained(near_quota::run(context.clone()));
         }
         self.spawn_until_drained(crate::api::services::auth::maintain_tokens(context.clone()));
@@ -360,7 +364,7 @@ impl Server {
         if let Some(backups) = Schedule::new(settings, self.node.clone(), metrics, faults) {
             self.spawn_until_drained(backups.run());
         }
-        let archive = settings.archive.clone();
+        let archive = settings.later.archive.clone();
         if let Some(location) = archive.location {
             let (node, options) = (
                 self.node.clone(),
@@ -691,24 +695,25 @@ fn log_configuration(settings: &Settings) {
         "reclaim-space" = config.reclaims_space(),
         "heartbeat-interval" = ?config.cluster.heartbeat,
         "election-timeout" = ?config.cluster.election_timeout,
-        "leader-priority" = settings.leader_priority.number(),
+        "leader-priority" = settings.later.leader_priority.number(),
         "pre-vote" = config.cluster.pre_vote,
         "initial-cluster" = config.cluster.initial_cluster,
         "initial-cluster-token" = config.cluster.token,
         "quota-backend-bytes" = config.cluster.quota_backend_bytes.unwrap_or(0),
-        "quota-prefix-bytes" = %settings.quotas.prefix_rules,
-        "compact-near-quota" = settings.quotas.compacts_near_quota,
+        "quota-prefix-bytes" = %settings.later.quotas.prefix_rules,
+        "compact-near-quota" = settings.later.quotas.compacts_near_quota,
         "max-request-bytes" = config.limits.max_request_bytes,
         "max-txn-ops" = config.limits.max_txn_ops,
         "max-concurrent-streams" = config.limits.max_concurrent_streams,
         "unsafe-no-fsync" = config.unsafe_no_fsync,
-        compression = settings.storage.compresses,
-        "encryption-keys" = settings.storage.keys != KeySource::None,
-        fairness = settings.is_fair,
-        "archive-url" = settings.archive.location.as_ref().map(tracing::field::display),
+        compression = settings.later.storage.compresses,
+        "encryption-keys" = settings.later.storage.keys != KeySource::None,
+        fairness = !settings.later.is_fairness_off,
+        "archive-url" = settings.later.archive.location.as_ref().map(tracing::field::display),
         "starting an etcd server"
     );
     if settings
+        .later
         .quotas
         .prefix_rules
         .limits_of(b"compact_rev_key")
@@ -719,7 +724,7 @@ fn log_configuration(settings: &Settings) {
             "a rule of --quota-prefix-bytes covers compact_rev_key; kube-apiserver cannot compact while that key is refused"
         );
     }
-    for flaw in &settings.quotas.flawed_rules {
+    for flaw in &settings.later.quotas.flawed_rules {
         warn!(rule = flaw.rule, "a rule of --quota-prefix-bytes {}", flaw.cause);
     }
     if config.unsafe_no_fsync {

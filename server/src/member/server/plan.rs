@@ -30,9 +30,9 @@ pub(super) fn options(settings: &Settings, data_dir: &DataDir) -> Result<NodeOpt
     options.adopted_log_ends = adopted.map(|adopted| adopted.log_ends).unwrap_or_default();
     options.force_new_cluster = config.membership.force_new_cluster;
     options.strict_reconfig_check = config.membership.strict_reconfig_check;
-    options.allows_self_add = settings.self_add.is_some();
-    options.leader_priority = settings.leader_priority;
-    options.has_replica_flag = settings.has_replica_flag;
+    options.allows_self_add = settings.later.self_add.is_some();
+    options.leader_priority = settings.later.leader_priority;
+    options.has_replica_flag = settings.later.has_replica_flag;
     options.max_learners = config.membership.max_learners;
     options.advertised_urls = config
         .cluster
@@ -45,7 +45,7 @@ pub(super) fn options(settings: &Settings, data_dir: &DataDir) -> Result<NodeOpt
         .filter_map(|entry| entry.split_once('='))
         .map(|(name, url)| (url.trim().to_owned(), name.trim().to_owned()))
         .collect();
-    options.archives = settings.archive.location.is_some();
+    options.archives = settings.later.archive.location.is_some();
     let token = Marks::of(config).token()?;
     options.resumed_with = token.filter(|token| token.has_resumed).map(|token| token.value);
     Ok(options)
@@ -54,7 +54,7 @@ pub(super) fn options(settings: &Settings, data_dir: &DataDir) -> Result<NodeOpt
 /// Reads or discovers `--initial-cluster`, and waits for the names of this member that do not resolve yet.
 pub(super) async fn initial_cluster(settings: &Settings) -> Result<Bootstrap, String> {
     let config = &settings.config;
-    let cluster = match &settings.discovery {
+    let cluster = match &settings.later.discovery {
         Some(discovery) => discovery::discover(config, discovery).await?,
         None => config.cluster.clone(),
     };

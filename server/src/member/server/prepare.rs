@@ -75,7 +75,7 @@ impl<'p> Preparation<'p> {
         found: Option<Mark>,
     ) -> Self {
         // A forced member's data is the last copy, and is never set aside.
-        let rejoin_delay = match &settings.self_add {
+        let rejoin_delay = match &settings.later.self_add {
             Some(self_add) if !settings.config.membership.force_new_cluster => self_add.rejoin_delay,
             _ => None,
         };
@@ -167,7 +167,7 @@ impl<'p> Preparation<'p> {
         let (settings, config) = (self.settings, &self.settings.config);
         let (marks, token) = (
             Marks::of(config),
-            settings.restored.as_deref().unwrap_or_default(),
+            settings.later.restored.as_deref().unwrap_or_default(),
         );
         match outcome {
             Outcome::Run | Outcome::Force => {
@@ -280,7 +280,7 @@ impl<'p> Preparation<'p> {
     async fn begin_without_data(&mut self, disk: &Disk) -> Result<Bootstrap, ServerError> {
         let config = &self.settings.config;
         let initial = plan::initial_cluster(self.settings).await.map_err(failure)?;
-        if self.settings.self_add.is_some()
+        if self.settings.later.self_add.is_some()
             && !config.cluster.joins_existing
             && disk.cluster == Evidence::None
         {
@@ -347,7 +347,7 @@ impl<'p> Preparation<'p> {
         if data_dir.recorded().is_some() {
             data_dir.discard().map_err(failure)?;
         }
-        if let Some(self_add) = &settings.self_add {
+        if let Some(self_add) = &settings.later.self_add {
             Marks::of(&settings.config)
                 .set_instance(&self_add.instance)
                 .map_err(failure)?;
@@ -384,7 +384,7 @@ impl<'p> Preparation<'p> {
             peer: peer.url,
         });
         // Data that has not been opened may have auth enabled.
-        let wait = match disk.data == Data::None && self.settings.root_password_file.is_none() {
+        let wait = match disk.data == Data::None && self.settings.later.root_password_file.is_none() {
             true => Wait::detailed(reason, Some(text.clone()), states.collect()),
             false => Wait::named(reason),
         };

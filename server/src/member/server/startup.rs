@@ -211,7 +211,7 @@ async fn check_keys(config: &Config, encoding: &Encoding) -> Result<(), String> 
 
 /// Reads the encryption keys off the runtime.
 async fn load_encoding(settings: &Settings) -> Result<Encoding, String> {
-    let storage = settings.storage.clone();
+    let storage = settings.later.storage.clone();
     let loading =
         spawn_blocking(move || Ok::<_, String>(Encoding::new(storage.compresses, storage.keys.load()?)));
     let encoding = loading.await.map_err(|error| error.to_string())??;

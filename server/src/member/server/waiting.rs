@@ -12,7 +12,7 @@ use crate::frontend::http::wait::{PeerState, Reason, Wait};
 
 /// Returns a function that says why `node` does not serve clients yet.
 pub(super) fn of_node(settings: &Settings, node: &Node) -> impl Fn() -> Wait + Send + Sync + use<> {
-    let (node, enables_auth) = (node.clone(), settings.root_password_file.is_some());
+    let (node, enables_auth) = (node.clone(), settings.later.root_password_file.is_some());
     move || {
         let (reason, finding) = match (node.status().leader, node.is_admitted(), node.is_empty()) {
             (0, false, true) => (

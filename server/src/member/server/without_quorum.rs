@@ -34,7 +34,7 @@ pub(super) async fn may_serve(node: &Node, settings: &Settings) {
             _ => Duration::ZERO,
         };
     }
-    let lacks_auth = settings.root_password_file.is_some() && !node.reader().is_auth_enabled();
+    let lacks_auth = settings.later.root_password_file.is_some() && !node.reader().is_auth_enabled();
     if lacks_auth || startup::is_needed(&settings.config) {
         std::future::pending().await
     }

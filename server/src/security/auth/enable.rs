@@ -40,7 +40,7 @@ impl RootPassword {
     /// Reads and hashes the password, which blocks; `None` without the flag. A byte order mark and a final line break are
     /// not part of it.
     pub(crate) fn read(settings: &Settings) -> Result<Option<Self>, String> {
-        let Some(path) = &settings.root_password_file else {
+        let Some(path) = &settings.later.root_password_file else {
             return Ok(None);
         };
         let failed = |why: &str| secret::unusable(FLAG, path, why);

@@ -51,10 +51,11 @@ pub(in crate::member::server) fn claimed(settings: &Settings, data_dir: &DataDir
         false => Evidence::None,
     };
     let instance = settings
+        .later
         .self_add
         .as_ref()
         .map(|self_add| marks.has_instance(&self_add.instance));
-    let token = match (&settings.restored, marks.token()?) {
+    let token = match (&settings.later.restored, marks.token()?) {
         (None, _) => Token::Spent,
         (Some(given), Some(seen)) if *given == seen.value && seen.has_resumed => Token::Spent,
         (Some(given), Some(seen)) if *given == seen.value => Token::Recorded,

@@ -14,9 +14,10 @@ pub(super) fn flags(settings: &Settings) -> Flags {
     Flags {
         joins_existing: config.cluster.joins_existing,
         self_heal: config.membership.self_heal,
-        self_add: settings.self_add.is_some(),
-        has_instance: (settings.self_add.as_ref()).is_some_and(|self_add| !self_add.instance.is_empty()),
-        replica: settings.has_replica_flag,
+        self_add: settings.later.self_add.is_some(),
+        has_instance: (settings.later.self_add.as_ref())
+            .is_some_and(|self_add| !self_add.instance.is_empty()),
+        replica: settings.later.has_replica_flag,
         forces: config.membership.force_new_cluster,
         has_separate_wal: (config.wal_dir.as_ref())
             .is_some_and(|wal| !wal.starts_with(config.data_dir.join("member"))),

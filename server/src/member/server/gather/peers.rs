@@ -97,6 +97,7 @@ impl PeerProbe {
             .collect();
         seeds.extend(
             settings
+                .later
                 .self_add
                 .iter()
                 .flat_map(|self_add| &self_add.seeds)
@@ -113,8 +114,8 @@ impl PeerProbe {
             urls,
             seeds,
             self_heal: config.membership.self_heal,
-            self_add: settings.self_add.is_some(),
-            token: settings.restored.clone(),
+            self_add: settings.later.self_add.is_some(),
+            token: settings.later.restored.clone(),
             needs_one_quorum: false,
             timeout: request_timeout(config),
         }
