@@ -159,28 +159,34 @@ impl PeerProbe {
         }
     }
 
-    /// Sends the requests of both protocols concurrently, because each server waits for more of the other's.
+    /// Returns what runs at `url`, or the error of Kelson's request if neither Kelson nor etcd responds.
+    ///
+    /// A server that receives the other protocol's request waits for more bytes instead of refusing it. Both
+    /// requests are therefore sent concurrently, and the first success cancels the other request.
     async fn state_at(&self, transport: &dyn Transport, url: &str) -> io::Result<PeerState> {
-        let is_answered = CancellationToken::new();
-        let kelson = async {
-            let state = is_answered
+        let identified = CancellationToken::new();
+        let as_kelson = async {
+            let result = identified
                 .run_until_cancelled(self.kelson_at(transport, url))
-                .await;
-            state.map(|state| state.inspect(|_| is_answered.cancel()))
+                .await?;
+            // After a failure, the peer may still turn out to be etcd.
+            if result.is_ok() {
+                identified.cancel();
+            }
+            Some(result)
         };
-        let etcd = async {
-            // A TLS handshake that is abandoned would be logged and counted by the peer.
+        let as_etcd = async {
+            // The dial is not cancelled, because the peer would log and count an abandoned TLS handshake.
             let connection = transport.connect(url).await.ok()?;
-            let members = is_answered
-                .run_until_cancelled(etcd_peer::members(connection))
-                .await?
-                .ok()?;
-            is_answered.cancel();
-            Some(self.state_of_etcd(&members.members))
+            let request = etcd_peer::members(connection);
+            let response = identified.run_until_cancelled(request).await?.ok()?;
+            identified.cancel();
+            Some(self.state_of_etcd(&response.members))
         };
-        match tokio::join!(kelson, etcd) {
-            (_, Some(state)) => Ok(state),
-            (state, None) => state.expect("only etcd's response cancels the request"),
+        let (kelson_result, etcd_state) = tokio::join!(as_kelson, as_etcd);
+        match etcd_state {
+            Some(state) => Ok(state),
+            None => kelson_result.expect("only etcd's response cancels Kelson's request"),
         }
     }
 
@@ -252,8 +258,13 @@ impl PeerProbe {
         }
     }
 
-    /// Finds this member by its peer URLs or, if it heals itself, by a name that no other member has. It may block on name
-    /// resolution.
+    /// Finds this member in a peer's member list. The first of these rules that matches decides:
+    ///
+    /// 1. A member has the same peer URLs.
+    /// 2. Exactly one member has peer URLs that resolve to the same addresses.
+    /// 3. With `--self-heal`, exactly one member that has run has the same name.
+    ///
+    /// The call may block on name resolution.
     fn listing_in(&self, ClusterReply { members, .. }: &ClusterReply) -> Listing {
         let listing = |member: &ClusterMember| Listing::As {
             id: member.id,
@@ -263,26 +274,38 @@ impl PeerProbe {
         if let Some(member) = members.iter().find(|member| member.urls == self.peer_urls) {
             return listing(member);
         }
-        let parse = |urls: &[String]| Url::parse_list(&urls.join(",")).unwrap_or_default();
-        let own = parse(&self.peer_urls);
-        let (mut by_address, mut missing) = (Vec::new(), Listing::Absent);
-        // Where members come and go, a stale DNS record can give this member's address to another's name.
+
+        let mut lookup_error = None;
+        // With `--self-add`, members come and go, so a stale DNS record can resolve another member's host name to
+        // this member's address.
         if !self.self_add {
+            let parse = |urls: &[String]| Url::parse_list(&urls.join(",")).unwrap_or_default();
+            let own_urls = parse(&self.peer_urls);
+            let mut by_address = Vec::new();
             for member in members {
-                match same_endpoints(&own, &parse(&member.urls)) {
+                match same_endpoints(&own_urls, &parse(&member.urls)) {
                     Ok(true) => by_address.push(member),
                     Ok(false) => {}
-                    Err(cause) => missing = Listing::Unresolved(cause.to_string()),
+                    Err(cause) => lookup_error = Some(cause.to_string()),
                 }
             }
+            if let [member] = by_address[..] {
+                return listing(member);
+            }
         }
-        let is_namesake =
-            |member: &&ClusterMember| self.self_heal && member.name == self.name && member.has_run;
-        let by_name: Vec<_> = members.iter().filter(is_namesake).collect();
-        match (&by_address[..], &by_name[..]) {
-            ([member], _) | (_, [member]) => listing(member),
-            _ => missing,
+
+        if self.self_heal {
+            let by_name: Vec<_> = members
+                .iter()
+                .filter(|member| member.name == self.name && member.has_run)
+                .collect();
+            if let [member] = by_name[..] {
+                return listing(member);
+            }
         }
+
+        // A host name that did not resolve may be this member's, so the member does not count as absent.
+        lookup_error.map_or(Listing::Absent, Listing::Unresolved)
     }
 }
 
