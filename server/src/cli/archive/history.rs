@@ -78,8 +78,10 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     for listing in source.timelines() {
         let chains = listing.chains();
         for chain in &chains {
-            let is_alone = source.timelines().count() == 1 && !listing.is_forked;
-            source.runtime.block_on(history.chain(listing, chain, is_alone))?;
+            let needs_heading = source.timelines().count() > 1 || listing.is_forked;
+            source
+                .runtime
+                .block_on(history.chain(listing, chain, needs_heading))?;
         }
     }
     history.note(&format!("changes listed: {}", history.changes))?;
@@ -91,52 +93,70 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     }
 }
 
+/// Returns the segments that lead up to `link`, starting with the newest earlier one that has a base. The result
+/// is empty if no earlier segment has a base.
+fn segments_since_base(listing: &Listing, mut link: usize) -> Vec<usize> {
+    let mut segments = Vec::new();
+    while let Some(parent) = listing.links[link].parent {
+        segments.push(parent);
+        if listing.bases_in(parent).next().is_some() {
+            segments.reverse();
+            return segments;
+        }
+        link = parent;
+    }
+    Vec::new()
+}
+
 impl History<'_> {
-    /// Lists the changes in the consecutive segments at `chain`. Unless it `is_alone`, it gets a heading.
+    /// Lists the changes of `chain` that fall between `--since` and `--until`.
+    ///
+    /// `chain` holds consecutive segments, oldest first, as indexes into `listing.links`.
     async fn chain(
         &mut self,
         listing: &Listing,
         chain: &[usize],
-        is_alone: bool,
+        needs_heading: bool,
     ) -> Result<(), CommandError> {
-        let overlaps = |from, to| from <= *self.times.end() && *self.times.start() <= to;
-        let is_wanted = |link: &usize| {
-            overlaps(
-                listing.links[*link].span.from.time_ms,
-                listing.links[*link].span.to.time_ms,
-            )
-        };
-        let (first, last) = (
-            chain.iter().position(is_wanted),
-            chain.iter().rposition(is_wanted),
-        );
-        if let Some(gap) = listing
-            .gap_before(chain[0])
-            .filter(|(before, after)| overlaps(before.time_ms, after.time_ms))
+        if let Some((before, after)) = listing.gap_before(chain[0])
+            && self.overlaps(before.time_ms, after.time_ms)
         {
-            self.note(&format!("warning: {}", describe_gap(listing.id, gap)))?;
+            self.note(&format!("warning: {}", describe_gap(listing.id, (before, after))))?;
         }
+        let is_wanted = |link: &usize| {
+            let span = &listing.links[*link].span;
+            self.overlaps(span.from.time_ms, span.to.time_ms)
+        };
+        let first = chain.iter().position(is_wanted);
+        let last = chain.iter().rposition(is_wanted);
         let Some((first, last)) = first.zip(last) else {
             return Ok(());
         };
-        if !is_alone {
+        if needs_heading {
             self.note(&format!("timeline {}:", name::directory(listing.id)))?;
         }
-        // Previous values come from the newest base before the first segment that is listed.
-        let earlier = || {
-            std::iter::successors(listing.links[chain[first]].parent, |link| {
-                listing.links[*link].parent
-            })
+        // Only JSON shows previous values. They come from a base, with all later changes applied to it.
+        let replayed = if self.is_json {
+            segments_since_base(listing, chain[first])
+        } else {
+            Vec::new()
         };
-        // Only JSON has previous values, for which the changes since a base must be applied.
-        let lead_in = match earlier().position(|link| listing.bases_in(link).next().is_some()) {
-            Some(steps) if self.is_json => steps + 1,
-            _ => 0,
-        };
-        let mut links: Vec<_> = earlier().take(lead_in).collect();
-        links.reverse();
-        let unlisted = links.len();
-        links.extend(&chain[first..=last]);
+        self.read_segments(listing, &replayed, &chain[first..=last]).await
+    }
+
+    /// Whether any time in `from_ms..=to_ms` is to be listed.
+    fn overlaps(&self, from_ms: u64, to_ms: u64) -> bool {
+        from_ms <= *self.times.end() && *self.times.start() <= to_ms
+    }
+
+    /// Applies the segments at `replayed` without printing them, and then lists the segments at `listed`.
+    async fn read_segments(
+        &mut self,
+        listing: &Listing,
+        replayed: &[usize],
+        listed: &[usize],
+    ) -> Result<(), CommandError> {
+        let links = [replayed, listed].concat();
         let files: Vec<_> = links.iter().map(|link| listing.links[*link].file()).collect();
         let mut bar = progress::bar_beside_output(
             "reading",
@@ -146,6 +166,7 @@ impl History<'_> {
         let (mut segments, mut fetched) = (std::pin::pin!(reader.segments(&files).enumerate()), 0_u64);
         self.merge = None;
         while let Some((at, (file, records))) = segments.next().await {
+            // Previous values are unknown at first and after an unreadable file, until the next base.
             if self.is_json
                 && self.merge.is_none()
                 && let Some((_, base)) = listing.bases_in(links[at]).next()
@@ -154,7 +175,8 @@ impl History<'_> {
                 self.merge = self.tolerate(loaded)?;
             }
             if let Some(records) = self.tolerate(records)? {
-                self.segment(file, records, at >= unlisted)?;
+                let is_listed = at >= replayed.len();
+                self.segment(file, records, is_listed)?;
             }
             fetched = fetched.saturating_add(file.bytes);
             bar(fetched);
