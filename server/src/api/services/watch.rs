@@ -54,41 +54,42 @@ pub(crate) fn detach_events(response: &mut pb::WatchResponse) -> RepeatedField {
     RepeatedField::new(EVENTS_FIELD, std::mem::take(&mut response.events))
 }
 
-/// Hands requests to the hub until the client closes its side. A create request that is denied gets a response that
-/// says so, and the stream goes on.
+/// Forwards a stream's requests to the hub until the client closes its side. An error ends the stream.
 ///
-/// etcd's client and proxy would keep a stream whose token has ended for as long as it has a watcher, and every new one
-/// would be denied. So their stream ends with Unavailable, which makes them open another.
+/// Each create request is authorized first. A denial normally cancels only that watcher.
 async fn hand_over(
     context: Arc<ServiceContext>,
     client: Client,
     mut requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Unpin,
     hub: WatchRequests,
 ) -> Result<(), ClientError> {
-    // While auth is disabled a token identifies no user, and the stream stays with the last one that it did identify.
+    // The last user that the stream's token identified. A token identifies no user while auth is disabled.
     let mut user = None;
     while let Some(request) = requests.next().await {
-        let handed = match request? {
-            pb::WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(create)),
-            } => match Box::pin(judge_create(&context, &create)).await {
-                (actor, Ok(())) => {
-                    user = actor.map(|actor| actor.name).or(user);
-                    hub.create_as(user.clone(), create).await
-                }
-                (_, Err(ClientError::InvalidAuthToken))
-                    if user.is_some()
-                        && (client.library == Library::EtcdClient
-                            || client.is_proxy(create.prev_kv, create.progress_notify)) =>
-                {
-                    let text = "etcdserver: the auth token has ended; open a new watch stream";
-                    return Err(ClientError::other(Code::Unavailable, text));
-                }
-                (_, Err(error)) => hub.deny_create(create, cancel_reason(&error)).await,
-            },
-            other => hub.request(other).await,
+        let request = request?;
+        let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
+            hub.request(request)
+                .await
+                .map_err(|_stopped| ClientError::Stopped)?;
+            continue;
         };
-        handed.map_err(|_stopped| ClientError::Stopped)?;
+        let (actor, permission) = Box::pin(judge_create(&context, &create)).await;
+        let reuses_stream =
+            client.library == Library::EtcdClient || client.is_proxy(create.prev_kv, create.progress_notify);
+        let forwarded = match permission {
+            Ok(()) => {
+                user = actor.map(|actor| actor.name).or(user);
+                hub.create_as(user.clone(), create).await
+            }
+            // The token was valid earlier. etcd's client and proxy reuse a stream while it has a watcher, so all
+            // their new watchers would be denied. Unavailable makes them open another stream.
+            Err(ClientError::InvalidAuthToken) if user.is_some() && reuses_stream => {
+                let text = "etcdserver: the auth token has ended; open a new watch stream";
+                return Err(ClientError::other(Code::Unavailable, text));
+            }
+            Err(error) => hub.deny_create(create, cancel_reason(&error)).await,
+        };
+        forwarded.map_err(|_stopped| ClientError::Stopped)?;
     }
     Ok(())
 }
