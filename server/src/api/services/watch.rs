@@ -41,7 +41,7 @@ pub(crate) fn watch_of(
     let (hub, responses) = context.watch_hub.open_stream_from(client).split();
     Box::pin(WatchSession {
         may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
-        requests: Some(hand_over(context, client, requests, hub).boxed()),
+        requests: Some(forward_requests(context, client, requests, hub).boxed()),
         responses,
         ended: false,
     })
@@ -57,7 +57,7 @@ pub(crate) fn detach_events(response: &mut pb::WatchResponse) -> RepeatedField {
 /// Forwards a stream's requests to the hub until the client closes its side. An error ends the stream.
 ///
 /// Each create request is authorized first. A denial normally cancels only that watcher.
-async fn hand_over(
+async fn forward_requests(
     context: Arc<ServiceContext>,
     client: Client,
     mut requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Unpin,
