@@ -13,17 +13,20 @@ pub struct Mutant {
     /// What it does wrong.
     pub breaks: &'static str,
     /// Who must find it.
-    pub hunt: Hunt,
+    pub hunt: Detector,
 }
 
 /// Who must find a bug.
 #[derive(Clone, Copy, Debug)]
-pub enum Hunt {
+pub enum Detector {
     /// This checker, within this many seconds.
     By(Checker, u64),
     /// The bug cannot be planted: the code that it would be in does not exist.
     NotPlanted(&'static str),
 }
+
+#[doc(hidden)]
+pub use self::Detector as Hunt;
 
 /// Tests of one test binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,14 +47,14 @@ impl Mutant {
 
     /// Whether it stands in the sources.
     pub fn is_planted(&self) -> bool {
-        !matches!(self.hunt, Hunt::NotPlanted(_))
+        !matches!(self.hunt, Detector::NotPlanted(_))
     }
 }
 
 impl Checker {
     /// Whether it hunts with whole members, which must then be built with the bugs too.
     pub fn takes_members(&self) -> bool {
-        [LEFT_ALONE.binary, SIMULATION.binary].contains(&self.binary)
+        [ISOLATED_LEADER.binary, SIMULATION.binary].contains(&self.binary)
     }
 }
 
@@ -81,7 +84,7 @@ const LOG_CRASHES: Checker = Checker {
 /// The log on a disk that fails.
 const LOG_FAILURES: Checker = tests("storage", "a_call_that_fails_stops_the_log");
 /// The log on a disk that changes what it holds.
-const LOG_DAMAGE: Checker = Checker {
+const LOG_CORRUPTION: Checker = Checker {
     settings: &["KELSON_FLIPS=300"],
     ..tests("storage", "wal::damage")
 };
@@ -96,7 +99,7 @@ const WATCH: Checker = tests("kelson_server", "watch::");
 /// Leases under make-believe elections.
 const LEASE: Checker = tests("kelson_server", "lease::");
 /// A real leader whose followers are dead.
-const LEFT_ALONE: Checker = tests("integration", "a_leader_without_its_followers");
+const ISOLATED_LEADER: Checker = tests("integration", "a_leader_without_its_followers");
 
 /// Whole members on make-believe machines whose leaders die.
 const SIMULATION: Checker = Checker {
@@ -111,7 +114,7 @@ const fn by(name: &'static str, breaks: &'static str, checker: Checker, seconds:
     Mutant {
         number: number_of(name),
         breaks,
-        hunt: Hunt::By(checker, seconds),
+        hunt: Detector::By(checker, seconds),
     }
 }
 
@@ -119,7 +122,7 @@ const fn not_planted(name: &'static str, breaks: &'static str, why: &'static str
     Mutant {
         number: number_of(name),
         breaks,
-        hunt: Hunt::NotPlanted(why),
+        hunt: Detector::NotPlanted(why),
     }
 }
 
@@ -164,7 +167,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "corruption-as-torn-tail",
         "damage in the middle of the log is taken for a torn tail",
-        LOG_DAMAGE,
+        LOG_CORRUPTION,
         60,
     ),
     by(
@@ -189,7 +192,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "minority-commits",
         "half of the members are a quorum",
-        LEFT_ALONE,
+        ISOLATED_LEADER,
         60,
     ),
     not_planted(
@@ -215,7 +218,12 @@ pub const MUTANTS: &[Mutant] = &[
         tests("kelson_raft", "membership::rules::"),
         20,
     ),
-    by("read-without-quorum", "a read asks no quorum", LEFT_ALONE, 60),
+    by(
+        "read-without-quorum",
+        "a read asks no quorum",
+        ISOLATED_LEADER,
+        60,
+    ),
     by(
         "read-joins-round",
         "a read joins a round that is already under way",

@@ -7,16 +7,16 @@
 //! at each commit.
 
 mod builds;
-mod hunt;
+mod runner;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use kelson_jepsen::mutants::{Checker, Hunt, MUTANTS, Mutant};
+use kelson_jepsen::mutants::{Checker, Detector, MUTANTS, Mutant};
 
 use builds::Scope;
-use hunt::Hunter;
+use runner::Runner;
 
 /// The flags of the subcommand.
 #[derive(clap::Args)]
@@ -30,7 +30,7 @@ pub struct Flags {
 }
 
 /// What the command line asks for.
-struct Asked {
+struct Selection {
     mutants: Vec<&'static Mutant>,
     scope: Scope,
 }
@@ -41,30 +41,30 @@ struct Asked {
 ///
 /// When a bug survives, when a checker is red without one, or when the tests cannot be built.
 pub fn run(flags: &Flags) -> anyhow::Result<()> {
-    let asked = Asked::of(flags)?;
-    let names: Vec<_> = asked.mutants.iter().map(|mutant| mutant.name()).collect();
+    let selection = Selection::of(flags)?;
+    let names: Vec<_> = selection.mutants.iter().map(|mutant| mutant.name()).collect();
     println!("mutants {}", names.join(","));
     println!("again: cargo xtask mutants --only {}", names.join(","));
-    let hunter = Hunter::new(builds::test_binaries(asked.scope)?)?;
-    let red = clean_runs(&hunter, &asked.mutants)?;
+    let runner = Runner::new(builds::test_binaries(selection.scope)?)?;
+    let red = clean_runs(&runner, &selection.mutants)?;
     let mut survivors = Vec::new();
     let mut rows = Vec::new();
-    for mutant in asked.mutants {
-        let (checker, fate, is_caught) = hunt(&hunter, mutant, &red)?;
+    for mutant in selection.mutants {
+        let (checker, result, is_caught) = test_mutant(&runner, mutant, &red)?;
         if !is_caught {
             survivors.push(mutant.name());
         }
-        println!("{} {}: {fate}", mutant.name(), mutant.breaks);
-        // The complaint is for whoever watches; the table is for those who come later.
-        let fate = fate.split(" (").next().unwrap_or_default();
+        println!("{} {}: {result}", mutant.name(), mutant.breaks);
+        // The panic_message is for whoever watches; the table is for those who come later.
+        let result = result.split(" (").next().unwrap_or_default();
         rows.push(format!(
-            "| {} | {} | {checker} | {fate} |",
+            "| {} | {} | {checker} | {result} |",
             mutant.name(),
             mutant.breaks
         ));
     }
     println!(
-        "\n| mutant | bug | checker | fate |\n|---|---|---|---|\n{}",
+        "\n| mutant | bug | checker | result |\n|---|---|---|---|\n{}",
         rows.join("\n")
     );
     ensure!(survivors.is_empty(), "not caught: {}", survivors.join(","));
@@ -72,16 +72,20 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
 }
 
 /// Sends out the checker of one bug: which it is, what came of it, and whether that is well.
-fn hunt(hunter: &Hunter, mutant: &Mutant, red: &BTreeSet<Checker>) -> anyhow::Result<(String, String, bool)> {
+fn test_mutant(
+    runner: &Runner,
+    mutant: &Mutant,
+    red: &BTreeSet<Checker>,
+) -> anyhow::Result<(String, String, bool)> {
     Ok(match mutant.hunt {
-        Hunt::NotPlanted(why) => ("-".to_owned(), format!("not planted: {why}"), true),
-        Hunt::By(checker, _) if red.contains(&checker) => {
+        Detector::NotPlanted(why) => ("-".to_owned(), format!("not planted: {why}"), true),
+        Detector::By(checker, _) if red.contains(&checker) => {
             let why = "INVALID: its checker is red without a bug";
             (name(&checker), why.to_owned(), false)
         }
-        Hunt::By(checker, seconds) => {
-            let catch = hunter.run(checker, Some(mutant.name()), seconds)?;
-            (name(&checker), catch.to_string(), catch.is_caught())
+        Detector::By(checker, seconds) => {
+            let outcome = runner.run(checker, Some(mutant.name()), seconds)?;
+            (name(&checker), outcome.to_string(), outcome.is_caught())
         }
     })
 }
@@ -90,19 +94,19 @@ fn hunt(hunter: &Hunter, mutant: &Mutant, red: &BTreeSet<Checker>) -> anyhow::Re
 const CLEAN_SECONDS: u64 = 500;
 
 /// Runs every checker without a bug; returns those that are not green.
-fn clean_runs(hunter: &Hunter, mutants: &[&Mutant]) -> anyhow::Result<BTreeSet<Checker>> {
+fn clean_runs(runner: &Runner, mutants: &[&Mutant]) -> anyhow::Result<BTreeSet<Checker>> {
     let checkers: BTreeSet<Checker> = mutants
         .iter()
         .filter_map(|mutant| match mutant.hunt {
-            Hunt::By(checker, _) => Some(checker),
-            Hunt::NotPlanted(_) => None,
+            Detector::By(checker, _) => Some(checker),
+            Detector::NotPlanted(_) => None,
         })
         .collect();
     let mut red = BTreeSet::new();
     for checker in checkers {
-        let catch = hunter.run(checker, None, CLEAN_SECONDS)?;
-        println!("without a bug: {}: {catch}", name(&checker));
-        if !catch.is_green() {
+        let outcome = runner.run(checker, None, CLEAN_SECONDS)?;
+        println!("without a bug: {}: {outcome}", name(&checker));
+        if !outcome.is_green() {
             red.insert(checker);
         }
     }
@@ -115,7 +119,7 @@ fn name(checker: &Checker) -> String {
     format!("`{settings}{} {}`", checker.binary, checker.tests)
 }
 
-impl Asked {
+impl Selection {
     fn of(flags: &Flags) -> anyhow::Result<Self> {
         let mutants = match flags.only.as_slice() {
             [] if flags.gate => one_per_checker(commits()?),
@@ -124,7 +128,7 @@ impl Asked {
         };
         let takes_members = mutants
             .iter()
-            .any(|mutant| matches!(mutant.hunt, Hunt::By(checker, _) if checker.takes_members()));
+            .any(|mutant| matches!(mutant.hunt, Detector::By(checker, _) if checker.takes_members()));
         let scope = if takes_members {
             Scope::Everything
         } else {
@@ -143,15 +147,16 @@ fn named(name: &str) -> anyhow::Result<&'static Mutant> {
 
 /// For each checker that takes no whole member, one of the bugs it must find; all have their turn as `turn` grows.
 fn one_per_checker(turn: usize) -> Vec<&'static Mutant> {
-    let mut prey: BTreeMap<Checker, Vec<&Mutant>> = BTreeMap::new();
+    let mut by_checker: BTreeMap<Checker, Vec<&Mutant>> = BTreeMap::new();
     for mutant in MUTANTS {
-        if let Hunt::By(checker, _) = mutant.hunt
+        if let Detector::By(checker, _) = mutant.hunt
             && !checker.takes_members()
         {
-            prey.entry(checker).or_default().push(mutant);
+            by_checker.entry(checker).or_default().push(mutant);
         }
     }
-    prey.values()
+    by_checker
+        .values()
         .map(|mutants| mutants[turn % mutants.len()])
         .collect()
 }

@@ -194,7 +194,7 @@ async fn a_variable_beside_its_flag_is_named() {
 
 /// The variable that switches a planted bug on is named in a program that has them, and in no other.
 #[test]
-fn only_a_build_that_asked_for_planted_bugs_has_them() {
+fn only_a_build_with_the_mutants_feature_has_mutants() {
     const SWITCH: &str = "KELSON_MUTANT";
     let program = std::fs::read(KELSON).expect("to be read");
     let has_switch = String::from_utf8_lossy(&program).contains(SWITCH);

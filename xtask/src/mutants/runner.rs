@@ -15,19 +15,19 @@ use kelson_jepsen::mutants::Checker;
 const POLL: Duration = Duration::from_millis(20);
 
 /// Runs checkers. Everything they leave behind is below one directory.
-pub struct Hunter {
+pub struct Runner {
     binaries: BTreeMap<String, PathBuf>,
     directory: PathBuf,
 }
 
 /// What a run came to.
-pub struct Catch {
+pub struct Outcome {
     end: End,
     /// Whether the bug was met.
     reached: bool,
     took: Duration,
-    /// The first words of the checker's complaint.
-    complaint: String,
+    /// The first words of the checker's panic_message.
+    panic_message: String,
     /// All that it wrote.
     log: PathBuf,
 }
@@ -40,7 +40,7 @@ enum End {
     OutOfTime,
 }
 
-impl Catch {
+impl Outcome {
     /// Whether the checker found the bug: it complained, after it had met it.
     pub fn is_caught(&self) -> bool {
         self.reached && matches!(self.end, End::Red)
@@ -52,7 +52,7 @@ impl Catch {
     }
 }
 
-impl fmt::Display for Catch {
+impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verdict = match (&self.end, self.reached) {
             (End::Red, true) => "caught",
@@ -64,15 +64,15 @@ impl fmt::Display for Catch {
         };
         write!(f, "{verdict} in {:.1} s", self.took.as_secs_f64())?;
         match &self.end {
-            End::Red => write!(f, " ({})", self.complaint),
+            End::Red => write!(f, " ({})", self.panic_message),
             End::Green => Ok(()),
             End::Nothing | End::OutOfTime => write!(f, " (see {})", self.log.display()),
         }
     }
 }
 
-impl Hunter {
-    /// A hunter with these executables.
+impl Runner {
+    /// A runner with these executables.
     pub fn new(binaries: BTreeMap<String, PathBuf>) -> anyhow::Result<Self> {
         let directory = std::env::temp_dir().join(format!("kelson-mutants-{}", std::process::id()));
         fs::create_dir_all(&directory).context("no place for logs")?;
@@ -81,7 +81,7 @@ impl Hunter {
     }
 
     /// Sends out a checker for `seconds` at most.
-    pub fn run(&self, checker: Checker, mutant: Option<&str>, seconds: u64) -> anyhow::Result<Catch> {
+    pub fn run(&self, checker: Checker, mutant: Option<&str>, seconds: u64) -> anyhow::Result<Outcome> {
         let binary = self.binaries.get(checker.binary);
         let binary = binary.with_context(|| format!("no test binary {}", checker.binary))?;
         let name = match mutant {
@@ -114,11 +114,11 @@ impl Hunter {
         let status = wait(&mut child, begun, Duration::from_secs(seconds))?;
         let took = begun.elapsed();
         end_group(&child);
-        Ok(Catch {
+        Ok(Outcome {
             end: end(status, &log)?,
             reached: reached.exists(),
             took,
-            complaint: complaint(&log)?,
+            panic_message: panic_message(&log)?,
             log,
         })
     }
@@ -168,7 +168,7 @@ fn end(status: Option<ExitStatus>, log: &Path) -> anyhow::Result<End> {
 }
 
 /// The first panic in a log, without its place: two lines at most, cut to a width that fits a table.
-fn complaint(log: &Path) -> anyhow::Result<String> {
+fn panic_message(log: &Path) -> anyhow::Result<String> {
     const WIDTH: usize = 120;
     let bytes = fs::read(log)?;
     let text = String::from_utf8_lossy(&bytes);
