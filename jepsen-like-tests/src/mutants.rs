@@ -1,41 +1,44 @@
-//! The planted bugs: what each breaks, whether it is planted, and which checker must find it in how much time.
+//! The list of mutants for mutation testing: what each one breaks, and which tests must detect it.
 //!
-//! A bug stands in the sources as `mutant!("corruption-as-torn-tail")` (see `kelson_storage::mutant`). `cargo xtask mutants` switches on one
-//! at a time and sends out its checker. One that survives is a missing test. The numbers are never used again.
+//! A mutant is a deliberate bug behind a condition such as `mutant!("fsync-retried")` in the product's sources
+//! (see `kelson_storage::mutant`). `cargo xtask mutants` enables one mutant at a time and runs its tests, which
+//! must fail. A mutant that survives shows that a test is missing.
+//!
+//! To add a mutant, guard the bug with `mutant!` and append its name to [`MUTANTS`].
 
 use kelson_storage::instrument::mutant_numbers::{name_of, number_of};
 
-/// One planted bug, or one that waits for the code that it would be in.
+/// A deliberate bug, with the test that detects it.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
     /// An alias such as `M07`, or the name if the mutant has no alias. Prefer [`Mutant::name`].
     pub number: &'static str,
-    /// What it does wrong.
+    /// What the product does wrong while the mutant is enabled.
     pub breaks: &'static str,
-    /// Who must find it.
+    /// The test that must fail.
     pub hunt: Detector,
 }
 
-/// Who must find a bug.
+/// The test that must fail while a mutant is enabled.
 #[derive(Clone, Copy, Debug)]
 pub enum Detector {
-    /// This checker, within this many seconds.
+    /// The checker that must fail, and its time limit in seconds.
     By(Checker, u64),
-    /// The bug cannot be planted: the code that it would be in does not exist.
+    /// The mutant is not in the sources, because Kelson lacks the code to mutate. The text says why.
     NotPlanted(&'static str),
 }
 
 #[doc(hidden)]
 pub use self::Detector as Hunt;
 
-/// Tests of one test binary.
+/// A selection of tests from one test binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Checker {
     /// The cargo target: `kelson_storage` is that crate's unit tests, `storage` its integration tests.
     pub binary: &'static str,
-    /// Part of the names of the tests to run.
+    /// The filter on test names, as `cargo test` takes it.
     pub tests: &'static str,
-    /// Environment that says how long to look, as `NAME=value`.
+    /// Environment variables for the tests, as `NAME=value`. Most set the number of cases.
     pub settings: &'static [&'static str],
 }
 
@@ -45,14 +48,14 @@ impl Mutant {
         name_of(self.number)
     }
 
-    /// Whether it stands in the sources.
+    /// Whether the mutant occurs in the sources.
     pub fn is_planted(&self) -> bool {
         !matches!(self.hunt, Detector::NotPlanted(_))
     }
 }
 
 impl Checker {
-    /// Whether it hunts with whole members, which must then be built with the bugs too.
+    /// Whether the tests start complete members, so that the server must be built with mutants too.
     pub fn takes_members(&self) -> bool {
         [ISOLATED_LEADER.binary, SIMULATION.binary].contains(&self.binary)
     }
@@ -74,40 +77,40 @@ const fn procedures(names: &'static str) -> Checker {
     }
 }
 
-/// The store beside a plain model of it.
+/// Compares the store with its reference model.
 const MODEL: Checker = tests("storage", "store_answers_as_the_model_does");
-/// The log on a disk that loses power at any moment.
+/// Simulates a power loss at the WAL's disk operations.
 const LOG_CRASHES: Checker = Checker {
     settings: &["KELSON_CRASH_IMAGES=2000"],
     ..tests("storage", "what_was_acknowledged_survives_a_crash_at_any_call")
 };
-/// The log on a disk that fails.
+/// Injects I/O errors into the WAL.
 const LOG_FAILURES: Checker = tests("storage", "a_call_that_fails_stops_the_log");
-/// The log on a disk that changes what it holds.
+/// Corrupts the WAL's files.
 const LOG_CORRUPTION: Checker = Checker {
     settings: &["KELSON_FLIPS=300"],
     ..tests("storage", "wal::damage")
 };
-/// The database on a disk that loses power at any moment.
+/// Simulates a power loss at the database's disk operations.
 const TABLES_CRASHES: Checker = tests("storage", "a_crash_leaves_what_one_write_left");
-/// What is said of the log before its thread has done anything.
+/// Checks that the Raft log acknowledges nothing before its writer thread has synced it.
 const LOG_QUEUE: Checker = tests("kelson_raft", "log::");
-/// The bookkeeping of linearizable reads.
+/// Checks how linearizable reads are batched and released.
 const READ_QUEUE: Checker = tests("kelson_raft", "forward::reads::");
-/// The watch hub beside a plain model of it, and its quirks.
+/// Compares the watch hub with its reference model, and checks its edge cases.
 const WATCH: Checker = tests("kelson_server", "watch::");
-/// Leases under make-believe elections.
+/// Checks leases across simulated elections.
 const LEASE: Checker = tests("kelson_server", "lease::");
-/// A real leader whose followers are dead.
+/// Sends requests to a real leader whose followers are down.
 const ISOLATED_LEADER: Checker = tests("integration", "a_leader_without_its_followers");
 
-/// Whole members on make-believe machines whose leaders die.
+/// Reads from a simulated cluster whose leaders crash.
 const SIMULATION: Checker = Checker {
     settings: &["KELSON_SIM_READ_SEEDS=16"],
     ..tests("jepsen", "reads_at_new_leaders")
 };
 
-/// A simulated cluster that grows and shrinks.
+/// Adds and removes members of a simulated cluster.
 const MEMBER_CHANGES: Checker = tests("jepsen", "member_changes");
 
 const fn by(name: &'static str, breaks: &'static str, checker: Checker, seconds: u64) -> Mutant {
@@ -126,7 +129,7 @@ const fn not_planted(name: &'static str, breaks: &'static str, why: &'static str
     }
 }
 
-/// All of them, in order.
+/// All mutants, in the order in which they were added.
 pub const MUTANTS: &[Mutant] = &[
     by(
         "ack-before-fsync",
@@ -136,7 +139,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "vote-before-fsync",
-        "a vote is promised before it is synced",
+        "a vote is granted before it is synced",
         LOG_QUEUE,
         20,
     ),
@@ -166,26 +169,26 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "corruption-as-torn-tail",
-        "damage in the middle of the log is taken for a torn tail",
+        "corruption in the middle of the log is treated as a torn tail",
         LOG_CORRUPTION,
         60,
     ),
     by(
         "stale-sectors-accepted",
-        "what a recycled segment held before is taken for new",
+        "stale sectors of a recycled segment are accepted",
         LOG_CRASHES,
         60,
     ),
     by(
         "no-directory-fsync",
-        "the directory is not synced when a segment is begun",
+        "the directory is not synced when a segment is created",
         LOG_CRASHES,
         60,
     ),
-    by("fsync-retried", "a failed sync is tried again", LOG_FAILURES, 60),
+    by("fsync-retried", "a failed fsync is retried", LOG_FAILURES, 60),
     by(
         "vote-lost-on-restart",
-        "the vote is forgotten on restart",
+        "the vote is lost on restart",
         tests("kelson_storage", "wal::tests"),
         20,
     ),
@@ -220,13 +223,13 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "read-without-quorum",
-        "a read asks no quorum",
+        "a read is not confirmed by a quorum",
         ISOLATED_LEADER,
         60,
     ),
     by(
         "read-joins-round",
-        "a read joins a round that is already under way",
+        "a read joins a round that is already in flight",
         READ_QUEUE,
         20,
     ),
@@ -244,7 +247,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "txn-reads-unchecked",
-        "reads inside a transaction are skipped",
+        "reads inside a transaction are not validated",
         MODEL,
         60,
     ),
@@ -292,7 +295,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "revision-from-keys",
-        "the revision is made up from the newest key at start",
+        "the revision is derived from the newest key at startup",
         MODEL,
         60,
     ),
@@ -322,17 +325,17 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "watch-starts-early",
-        "a watcher of the future gets earlier events",
+        "a watcher of a future revision gets earlier events",
         WATCH,
         60,
     ),
     by(
         "snapshot-skips-events",
-        "installing a snapshot forgets watchers that were level",
+        "installing a snapshot makes synced watchers skip events",
         WATCH,
         60,
     ),
-    by("wrong-prev-kv", "prev_kv is read from the present", WATCH, 60),
+    by("wrong-prev-kv", "prev_kv holds the new value", WATCH, 60),
     by(
         "lease-on-wall-clock",
         "leases are counted on the wall clock",
@@ -353,13 +356,13 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "expiry-not-retried",
-        "a failed expiry is never tried again",
+        "a failed expiry is never retried",
         LEASE,
         60,
     ),
     by(
         "retry-applied-twice",
-        "a command whose fate was unknown happens twice",
+        "a command that is retried is applied twice",
         MODEL,
         60,
     ),
@@ -383,19 +386,19 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "incomplete-index-file",
-        "an index file without links that can still be read is taken",
+        "an index file that lacks uncompacted history is accepted",
         tests("kelson_storage", "store::index_file"),
         60,
     ),
     by(
         "live-blocks-reclaimed",
-        "what was written after the durable commit is given back as free space",
+        "blocks written after the durable commit are reclaimed as free space",
         tests("kelson_storage", "tables::"),
         60,
     ),
     by(
         "overflow-pages-leak",
-        "the pieces of a row that is deleted stay behind",
+        "the overflow pages of a deleted row leak",
         tests("kelson_storage", "tables::"),
         60,
     ),
@@ -413,7 +416,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "removal-not-reported",
-        "a removed member is never told",
+        "a removed member is never notified",
         MEMBER_CHANGES,
         240,
     ),
@@ -437,13 +440,13 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     by(
         "waiter-bootstraps",
-        "a waiting member founds an empty cluster",
+        "a waiting member bootstraps an empty cluster",
         procedures("self_heal_after_a_majority"),
         180,
     ),
     by(
         "hung-disk-leads",
-        "a leader with a hung disk does not give way",
+        "a leader with a hung disk keeps leading",
         tests("jepsen", "availability::a_hung_disk"),
         240,
     ),

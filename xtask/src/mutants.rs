@@ -1,7 +1,7 @@
-//! `cargo xtask mutants`: switches on the planted bugs one at a time and sends out the checker that must find each.
+//! `cargo xtask mutants`: enables one mutant at a time, and runs the checker that must detect it.
 //!
-//! The tests are built once, with the feature `mutants`. Every checker also runs once without a bug: it must be green,
-//! or nothing it says of a bug counts. A checker that turns red without having met the bug counts as having missed it.
+//! The tests are built once, with the feature `mutants`. Every checker must first pass without a mutant. A failure
+//! then counts as a detection only if the mutated code ran.
 //!
 //! `--gate` is the short form: it runs one mutant for each checker that starts no server, and a different one
 //! at each commit.
@@ -29,7 +29,7 @@ pub struct Flags {
     only: Vec<&'static Mutant>,
 }
 
-/// What the command line asks for.
+/// The mutants that the command line selects, and what must be built for them.
 struct Selection {
     mutants: Vec<&'static Mutant>,
     scope: Scope,
@@ -39,7 +39,7 @@ struct Selection {
 ///
 /// # Errors
 ///
-/// When a bug survives, when a checker is red without one, or when the tests cannot be built.
+/// When a mutant survives, when a checker fails without a mutant, or when the tests cannot be built.
 pub fn run(flags: &Flags) -> anyhow::Result<()> {
     let selection = Selection::of(flags)?;
     let names: Vec<_> = selection.mutants.iter().map(|mutant| mutant.name()).collect();
@@ -55,7 +55,7 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
             survivors.push(mutant.name());
         }
         println!("{} {}: {result}", mutant.name(), mutant.breaks);
-        // The panic_message is for whoever watches; the table is for those who come later.
+        // The summary table omits the panic message, which the line above has printed.
         let result = result.split(" (").next().unwrap_or_default();
         rows.push(format!(
             "| {} | {} | {checker} | {result} |",
@@ -71,7 +71,7 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends out the checker of one bug: which it is, what came of it, and whether that is well.
+/// Runs the checker of `mutant`. Returns the checker's name, the result as text, and whether it is acceptable.
 fn test_mutant(
     runner: &Runner,
     mutant: &Mutant,
@@ -90,10 +90,10 @@ fn test_mutant(
     })
 }
 
-/// Seconds that a checker may take without a bug. No promise is made of it: it only has to end on a busy machine.
+/// The time limit of a checker without a mutant, in seconds. It allows for a busy machine.
 const CLEAN_SECONDS: u64 = 500;
 
-/// Runs every checker without a bug; returns those that are not green.
+/// Runs every checker without a mutant, and returns those that do not pass.
 fn clean_runs(runner: &Runner, mutants: &[&Mutant]) -> anyhow::Result<BTreeSet<Checker>> {
     let checkers: BTreeSet<Checker> = mutants
         .iter()
@@ -113,7 +113,7 @@ fn clean_runs(runner: &Runner, mutants: &[&Mutant]) -> anyhow::Result<BTreeSet<C
     Ok(red)
 }
 
-/// A checker as one would say it to `cargo test`.
+/// Formats a checker as its environment, its test binary and its filter.
 fn name(checker: &Checker) -> String {
     let settings: String = checker.settings.iter().map(|one| format!("{one} ")).collect();
     format!("`{settings}{} {}`", checker.binary, checker.tests)
@@ -145,7 +145,7 @@ fn named(name: &str) -> anyhow::Result<&'static Mutant> {
     found.with_context(|| format!("there is no mutant {name}"))
 }
 
-/// For each checker that takes no whole member, one of the bugs it must find; all have their turn as `turn` grows.
+/// Returns one mutant for each checker that starts no member. The choice rotates with `turn`.
 fn one_per_checker(turn: usize) -> Vec<&'static Mutant> {
     let mut by_checker: BTreeMap<Checker, Vec<&Mutant>> = BTreeMap::new();
     for mutant in MUTANTS {

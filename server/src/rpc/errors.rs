@@ -360,7 +360,7 @@ impl From<ProposeError> for ClientError {
             ProposeError::TooLarge => Self::RequestTooLarge,
             ProposeError::TooManyRequests => Self::TooManyRequests,
             ProposeError::NoLeader => Self::ContextDeadlineExceeded,
-            // Mutant: who cannot know is told that nothing happened.
+            // Mutant: a write whose outcome is unknown is reported as refused.
             ProposeError::Timeout | ProposeError::TimeoutLeaderFailed if mutant!("timeout-as-failure") => {
                 Self::TooManyRequests
             }

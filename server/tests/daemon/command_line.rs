@@ -192,7 +192,7 @@ async fn a_variable_beside_its_flag_is_named() {
     );
 }
 
-/// The variable that switches a planted bug on is named in a program that has them, and in no other.
+/// The text `KELSON_MUTANT` occurs in the binary only if mutants were compiled into it.
 #[test]
 fn only_a_build_with_the_mutants_feature_has_mutants() {
     const SWITCH: &str = "KELSON_MUTANT";

@@ -1,4 +1,4 @@
-//! Building the tests with planted bugs, and finding the executables.
+//! Builds the tests with mutants, and finds the executables.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::Stdio;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-/// Switches the bugs of all of them on.
+/// The feature that compiles the mutants of all crates.
 const FEATURE: &str = "kelson-server/mutants";
 
 /// What to build.
@@ -16,8 +16,8 @@ pub enum Scope {
     /// The tests of parts. They share the ordinary build's directory and, as they are asked for with the whole workspace,
     /// the features of its dependencies: only our own crates are compiled.
     Parts,
-    /// All tests and the daemon, in a directory of their own: a daemon with planted bugs must never stand where somebody
-    /// expects an ordinary one.
+    /// All tests and the server, in a separate directory, so that a server with mutants never replaces
+    /// an ordinary build.
     Everything,
 }
 

@@ -1,4 +1,4 @@
-//! One run of one checker, with one bug or none.
+//! Runs one checker, with one mutant or none.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use kelson_jepsen::mutants::Checker;
 
-/// How often to look whether a checker has ended.
+/// The interval at which a checker's process is polled.
 const POLL: Duration = Duration::from_millis(20);
 
 /// Runs checkers. Everything they leave behind is below one directory.
@@ -20,15 +20,15 @@ pub struct Runner {
     directory: PathBuf,
 }
 
-/// What a run came to.
+/// The result of one run of a checker.
 pub struct Outcome {
     end: End,
-    /// Whether the bug was met.
+    /// Whether the mutated code ran.
     reached: bool,
     took: Duration,
-    /// The first words of the checker's panic_message.
+    /// The beginning of the checker's first panic message.
     panic_message: String,
-    /// All that it wrote.
+    /// The file with the checker's output.
     log: PathBuf,
 }
 
@@ -41,7 +41,7 @@ enum End {
 }
 
 impl Outcome {
-    /// Whether the checker found the bug: it complained, after it had met it.
+    /// Whether the checker detected the mutant: the mutated code ran, and a test failed.
     pub fn is_caught(&self) -> bool {
         self.reached && matches!(self.end, End::Red)
     }
@@ -72,7 +72,7 @@ impl fmt::Display for Outcome {
 }
 
 impl Runner {
-    /// A runner with these executables.
+    /// Creates a runner for these test executables, which are keyed by cargo target.
     pub fn new(binaries: BTreeMap<String, PathBuf>) -> anyhow::Result<Self> {
         let directory = std::env::temp_dir().join(format!("kelson-mutants-{}", std::process::id()));
         fs::create_dir_all(&directory).context("no place for logs")?;
@@ -80,7 +80,7 @@ impl Runner {
         Ok(Self { binaries, directory })
     }
 
-    /// Sends out a checker for `seconds` at most.
+    /// Runs `checker` for at most `seconds`, with `mutant` enabled.
     pub fn run(&self, checker: Checker, mutant: Option<&str>, seconds: u64) -> anyhow::Result<Outcome> {
         let binary = self.binaries.get(checker.binary);
         let binary = binary.with_context(|| format!("no test binary {}", checker.binary))?;
@@ -96,7 +96,7 @@ impl Runner {
             .arg(checker.tests)
             .env("KELSON_THOROUGH", "1")
             .envs(checker.settings.iter().filter_map(|setting| setting.split_once('=')))
-            // A case is not made smaller, and no case is kept: it says nothing about a sound Kelson.
+            // A case that fails because of a mutant is not worth shrinking or saving.
             .env("PROPTEST_MAX_SHRINK_ITERS", "0")
             .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
             .env("KELSON_MUTANT_REACHED", &reached)
@@ -132,7 +132,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Waits for the end; none if it does not come in time.
+/// Waits for `child` to exit. After `limit`, kills it and returns `None`.
 fn wait(child: &mut Child, begun: Instant, limit: Duration) -> anyhow::Result<Option<ExitStatus>> {
     loop {
         if let Some(status) = child.try_wait()? {

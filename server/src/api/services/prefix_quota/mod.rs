@@ -31,12 +31,12 @@ pub(super) async fn refuse_if_confirmed(
         return Ok(());
     };
     // A member that lags could take an update for a new key, or miss a deletion that has made room.
-    // Mutant: it refuses on the state that it has.
+    // Mutant: the member refuses the write based on stale state.
     if !mutant!("quota-on-stale-state") {
         context.read_barrier().await?;
     }
     // Only a caller who may write there learns how full a prefix is.
-    // Mutant: anyone learns it.
+    // Mutant: the permission is not checked first.
     if !mutant!("quota-before-auth") {
         let command = match write {
             Write::Put(put) => Command::Put(put.clone()),
