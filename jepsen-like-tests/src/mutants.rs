@@ -369,7 +369,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "timeout-as-failure",
         "a timeout is reported as a definite failure",
-        tests("kelson_server", "status::"),
+        tests("kelson_server", "rpc::errors::"),
         20,
     ),
     by(
