@@ -35,6 +35,10 @@ pub(super) struct Recording {
 
 impl Recorder {
     /// Starts to sample `members`. Of another server than Kelson, it samples only the main threads.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "samples real processes, on a thread of its own"
+    )]
     pub(super) fn start(members: &[Process]) -> anyhow::Result<Self> {
         let (mut threads, mut files) = (Vec::new(), Vec::new());
         for (member, process) in members.iter().enumerate() {
