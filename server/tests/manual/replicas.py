@@ -160,7 +160,7 @@ def force_by_mistake(regions):
         regions.wait_for_exit(name)
     regions.stop("r")
     regions.start_voters()
-    run(regions.block("Go back 3"))
+    run(regions.block("Go back 3") + regions.block("Go back 4"))
     add_a_replica(regions)
 
 
@@ -168,7 +168,11 @@ def fail_over_and_go_back(regions):
     regions.stop("r")
     etcdctl("a", "put never-replicated value")
     regions.signal_voters(signal.SIGKILL)
+    assert "--replica has no effect" not in Path("r.log").read_text()
     regions.start("r", regions.block("Fail over 1"))
+    regions.stop("r")
+    regions.start("r", regions.block("Fail over 1").replace("--force-new-cluster", "--replica"))
+    eventually("a warning", lambda: "--replica has no effect" in Path("r.log").read_text())
     regions.stop("r")
     regions.start("r", regions.block("Fail over 1").replace(" --force-new-cluster", ""))
     regions.put("r", "alone")
@@ -179,8 +183,9 @@ def fail_over_and_go_back(regions):
     for name in VOTERS:
         run(regions.block("Go back 1"), name)
         regions.start(name, regions.block("Go back 2"))
-    regions.stop("r")
     run(regions.block("Go back 3"))
+    regions.wait_for_exit("r")
+    run(regions.block("Go back 4"))
     add_a_replica(regions)
 
 

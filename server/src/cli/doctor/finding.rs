@@ -90,6 +90,8 @@ impl Diagnosis {
             .max_by_key(|report| (report.term, report.leads()))
             .into_iter()
             .flat_map(|report| &report.members);
+        // Without a leader, nobody knows which entries a replica lacks.
+        let knows_lag = reports.iter().any(Report::leads);
         let roles = members.filter_map(|member| {
             let is_replica = member.role == "replica";
             Some(Role {
@@ -99,7 +101,11 @@ impl Diagnosis {
                 } else {
                     member.preference()?
                 },
-                lag_entries: member.lag_entries.filter(|_| is_replica),
+                lag_entries: if is_replica && knows_lag {
+                    member.lag_entries
+                } else {
+                    None
+                },
             })
         });
         Self {

@@ -482,3 +482,18 @@ fn a_replica_that_votes_or_keeps_kubeadm_from_joining_gets_advice() {
         assert_eq!(labels(reports), expected);
     }
 }
+
+#[test]
+fn the_lag_of_a_replica_is_reported_only_beside_a_leader() {
+    let mut reports = with_replica(0);
+    for report in &mut reports {
+        report.members[1].lag_entries = Some(0);
+    }
+    let has_lag = |reports: &[Report]| {
+        serde_json::to_string(&super::finding::Diagnosis::new(reports, Vec::new()))
+            .unwrap()
+            .contains("lag_entries")
+    };
+    assert!(has_lag(&reports));
+    assert!(!has_lag(&reports[1..2]));
+}

@@ -258,6 +258,11 @@ impl Server {
             .and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
         server.start_member_tasks(settings, &context);
+        if server.node.has_replica_flag() && !server.node.is_replica() {
+            warn!(
+                "--replica has no effect, because this member is a voter; it was promoted, forced or restored from a snapshot"
+            );
+        }
         info!("ready to serve client requests");
         server.open(settings, &mut clients);
         server.start_cluster_tasks();

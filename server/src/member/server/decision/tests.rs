@@ -479,6 +479,8 @@ fn a_new_replica_joins_only_as_a_learner() {
         (joining(true), true, true, "Wait"),
         (joining(false), true, false, "Wait"),
         (voter(true, false), true, false, "Exit"),
+        (view(true, None, false), true, false, "Exit"),
+        (view(true, Some(ADDED), true), true, false, "Exit"),
         (voter(false, false), true, false, "Wait"),
         (voter(true, true), true, true, "Replace"),
     ] {
@@ -506,5 +508,6 @@ fn a_new_replica_joins_only_as_a_learner() {
         };
         let outcome = format!("{:?}", decide(&facts));
         assert!(outcome.starts_with(expected), "{outcome} for {facts:#?}");
+        assert!(expected != "Exit" || outcome.contains("--learner"), "{outcome}");
     }
 }

@@ -238,8 +238,13 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
         (true, _) if !flags.self_heal => {
             let text = format!(
                 "member {member_id:x} has already been bootstrapped, but this data directory is empty. Start it on the data \
-                 directory that it last ran on. If that is lost, {}",
-                replacement_steps(member_id)
+                 directory that it last ran on. If that is lost, {}{}",
+                replacement_steps(member_id),
+                if flags.replica {
+                    ". Add a replica with --learner"
+                } else {
+                    ""
+                }
             );
             object(Reason::NoQuorum, problem(Remedy::OwnDirectoryOrReplace, text))
         }
@@ -270,11 +275,12 @@ fn not_a_member(Facts { flags, .. }: &Facts, peers: &Peers, view: &View, cause: 
         false => "member count is unequal",
     };
     let text = format!(
-        "error validating peerURLs of cluster {:x}: {finding}: no member has the peer URLs {}; run `etcdctl member add {} \
+        "error validating peerURLs of cluster {:x}: {finding}: no member has the peer URLs {}; run `etcdctl member add {}{} \
          --peer-urls={}` first{cause}",
         view.cluster_id,
         flags.peer_urls,
         shell_word(&flags.name),
+        if flags.replica { " --learner" } else { "" },
         shell_word(&flags.peer_urls)
     );
     problem(Remedy::AddMember, text)
