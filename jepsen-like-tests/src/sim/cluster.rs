@@ -1,4 +1,6 @@
-//! [`Cluster`]: simulated members that start, die, stop and come back.
+//! [`Cluster`]: starts, crashes, pauses and restarts simulated members.
+//!
+//! A *life* is one run of a member's process, from its start to its exit or crash.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -38,7 +40,7 @@ use super::trace::Trace;
 
 /// Id of every simulated cluster.
 pub const CLUSTER_ID: u64 = 0xc0ffee;
-/// How often members are looked at.
+/// Interval between checks of a member's invariants.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Longest pause before a member that died of a planned failure is started again.
 const REVIVAL_MILLIS: u64 = 2000;
@@ -106,7 +108,7 @@ struct Slot {
     tenure: Tenure,
     /// Whether it listens at its second URL.
     has_moved: bool,
-    /// What the next life finds.
+    /// The member's disk, which persists across restarts.
     disk: FaultyDisk,
     /// The member's own disk, while `disk` is an empty one or an old copy.
     own_disk: Option<FaultyDisk>,
@@ -262,14 +264,14 @@ impl Cluster {
         &self.inner.slots[place]
     }
 
-    /// The member's services and its end, if it runs.
+    /// Returns the member's services and a handle to wait for its exit, if it runs.
     pub fn member(&self, member: u64) -> Option<(Arc<ServiceContext>, Gone)> {
         let slot = self.slot(member).lock();
         let present = slot.present.as_ref()?;
         Some((present.context.clone()?, present.gone.clone()))
     }
 
-    /// Returns a connection of `user` to the member and the member's end, if it runs.
+    /// Returns a connection of `user` to the member and a handle to wait for the member's exit, if it runs.
     pub fn connect(&self, member: u64, user: &'static str) -> Option<(Connection, Gone)> {
         let slot = self.slot(member).lock();
         let present = slot.present.as_ref()?;
@@ -309,7 +311,7 @@ impl Cluster {
         self.slot(member).lock().present.is_some()
     }
 
-    /// Begins a life, if there is none. Its start goes on by itself.
+    /// Starts the member's process, unless it has one or is absent. Startup continues in the background.
     pub fn start(&self, member: u64) {
         let mut slot = self.slot(member).lock();
         if slot.present.is_some() || slot.tenure == Tenure::Absent {
@@ -383,7 +385,7 @@ impl Cluster {
         Life::with_scheduler(seed, disk_latency, scheduler)
     }
 
-    /// A life from its start to its fault, if there is one. `store` receives its reader.
+    /// Runs the member until it fails, and reports an unplanned failure as a violation. `store` receives its store reader.
     async fn live(&self, member: u64, environment: Environment, store: &OnceLock<StoreReader>) {
         let executor = environment.executor.clone();
         let mut options = NodeOptions::default();
@@ -409,7 +411,7 @@ impl Cluster {
             })
         };
         if power_is_off {
-            // The end of this life is on its way.
+            // The task that handles power cuts will end this process and restart the member.
             return std::future::pending().await;
         }
         self.inner.trace.note(|| format!("member {member} died: {fault}"));
@@ -428,7 +430,7 @@ impl Cluster {
                 "member {member} died of a fault that nobody planned: {fault}"
             ));
         }
-        // Not from within its own life.
+        // Use a separate task, because ending the process cancels this one.
         let this = self.clone();
         self.inner.tasks.spawn(async move {
             if has_left {
@@ -465,7 +467,7 @@ impl Cluster {
         let (failed, mut failure) = mpsc::unbounded_channel();
         tasks.spawn(async move {
             if let Err(fault) = watching.await {
-                // Whoever would hear of it is gone only with the member.
+                // The receiver is dropped only when the member exits.
                 let _ = failed.send(fault);
             }
             std::future::pending().await
@@ -496,7 +498,7 @@ impl Cluster {
         }
     }
 
-    /// Looks at a member again and again.
+    /// Checks the member's invariants and records its history, periodically and at each leader change. Never returns.
     async fn look(&self, member: u64, node: Node) {
         let mut marks = Marks::default();
         let mut leaders = node.leader_changes();
@@ -512,7 +514,7 @@ impl Cluster {
             self.inner.recorder.collect(node.reader(), &self.inner.invariants);
             tokio::select! {
                 biased;
-                // None any more once the node has been shut down.
+                // After the node shuts down, `changed` fails and only the timer fires.
                 Ok(()) = leaders.changed() => {}
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
@@ -695,7 +697,7 @@ impl Cluster {
             self.go_on(member);
             self.set_stalls(member, Stalls::default());
             *self.slot(member).lock().slow_until.lock() = None;
-            // What was planned and has not come will not come.
+            // Cancel a pending power cut. A pending disk error is cleared by restarting the member.
             let pending = {
                 let slot = self.slot(member).lock();
                 slot.present.as_ref().is_some_and(|present| {
@@ -710,7 +712,7 @@ impl Cluster {
         }
     }
 
-    /// Some member, evenly.
+    /// Returns a member chosen uniformly at random.
     pub fn any_member(&self, random: &mut Random) -> u64 {
         let members = self.members();
         members.as_slice()[random.below(members.len() as u64) as usize]

@@ -1,6 +1,7 @@
 //! Streams a snapshot into the archive as a base.
 //!
-//! Its name comes from its own pinned checkpoint, and from the segment that this is in. The database file grows while the
+//! A base is a full snapshot, exported from a pinned checkpoint. Its file name holds the checkpoint's position and the end of
+//! the archive segment that contains it, so that segment must be sealed first. The database file grows while the
 //! checkpoint is pinned, so a base is given up if the disk runs short of space.
 
 use std::io::{self, Write};
@@ -85,7 +86,7 @@ impl Archiver {
             runtime: Handle::current(),
             hold,
         };
-        // Writes may have overtaken the last attempt because of its low priority.
+        // Retry at normal thread priority: the failed attempt may have been so slow that client writes used up the space.
         let is_polite = !self.has_base_failed.load(Ordering::Relaxed);
         let bulk_bytes = if is_polite { store.projected_in_use() } else { 0 };
         let producer = spawn_blocking(move || {
@@ -173,7 +174,7 @@ impl<W: Write, F: FnMut() -> io::Result<()>> Write for Stepping<W, F> {
     }
 }
 
-/// Cuts what is written into parts, and sends each one that another follows.
+/// Splits the output into upload parts. A full part is sent at the next write, so the last one stays in `part`.
 struct Parts {
     part: Vec<u8>,
     part_bytes: usize,

@@ -1,4 +1,5 @@
-//! The checks that need no comparison: of those that gave no report, and of what a member does not count as a problem. No I/O.
+//! Checks of `kelson doctor` for members that gave no report or do not serve yet, and for risks that members do not report
+//! as problems themselves, such as slow links, unprotected ports, mixed versions and old backups. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ const FSYNC_US: u64 = 10_000;
 const ROUND_TRIP_US: u64 = 50_000;
 /// The same for a link to a witness or a learner, which may well be far away: the longest that the default timers are tested with.
 const DISTANT_ROUND_TRIP_US: u64 = 350_000;
-/// Revisions of history from which a cluster that was never compacted is reported. Any other gets ten times as many.
+/// Number of uncompacted revisions that triggers a finding. The threshold is ten times higher after the first compaction.
 const HISTORY_REVISIONS: u64 = 100_000;
 /// Unplanned elections within [`ELECTION_WINDOW_MS`] that are a fault. Source: the alert in etcd's mixin.
 const ELECTIONS_MAX: usize = 4;
@@ -55,7 +56,8 @@ pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
             endpoint_remedy(cause),
         )
     });
-    // The members report one that is down, and see the disk and the lag of one that is not. A witness is not meant to be found.
+    // Skip members that are down, which their peers report, and witnesses, which advertise no client URL. The rest is only
+    // advice, because peers still report their disk latency and lag.
     let hidden = survey
         .unchecked
         .iter()
@@ -78,7 +80,7 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
         remedy = "A quorum serves without this member, so leave the others as they are. Check its --initial-cluster, its data \
                   directory and its links. If it is of an earlier cluster, see docs/recovery.md#replace-a-member.";
     } else if has_quorum && wait.is_adopting() {
-        // The slowest member of an ordinary move is in this state too, but waits for no peer.
+        // In a healthy migration from etcd, the last member to convert its files is in this state too, but needs only time.
         remedy = "A quorum serves without this member, so leave the others as they are. If its log keeps repeating \"waiting for a \
                   member\", as after `kelson leave` on this member alone, replace it: see docs/recovery.md#replace-a-member. \
                   Otherwise let it finish its conversion.";

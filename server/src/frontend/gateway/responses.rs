@@ -30,7 +30,7 @@ pub(super) struct Piece {
     pub is_last: bool,
 }
 
-/// JSON that keeps the frame it came from, and thereby the response's reservation, until it has been written.
+/// JSON that holds on to its gRPC frame, so that the response counts against the memory budget until the JSON is written.
 struct Converted {
     json: Vec<u8>,
     _frame: Bytes,
@@ -124,7 +124,7 @@ impl Responses {
             json,
             _frame: self.frame.clone(),
         });
-        // The trailers complete the call in the metrics.
+        // Read a unary call's trailers now, so that the metrics record its final status. Any further data is an error.
         if is_last && !self.rpc.streams_responses && self.fill().await? {
             return Err(malformed());
         }

@@ -28,7 +28,7 @@ pub(in crate::tables) struct Packed {
     pub payload: Bytes,
 }
 
-/// What is done to the rows of one batch.
+/// How a batch is compressed and encrypted. Each `u8` is stored in the row's header: the dictionary number, or the key slot.
 #[derive(Clone, Copy)]
 pub(super) struct Method<'a> {
     pub compresses: bool,
