@@ -434,11 +434,12 @@ fn keys_in_order_fill_their_leaves_whichever_way_they_come() {
     let up = filled(0..KEYS).0;
     let down = filled((0..KEYS).rev()).0;
     let before_others = |others| filled((KEYS - others..KEYS).chain(0..KEYS - others)).0;
-    for index in [up, down, before_others(1), before_others(20)] {
+    // The other keys get a leaf of their own.
+    for (index, further_leaves) in [(up, 0), (down, 0), (before_others(1), 1), (before_others(20), 1)] {
         let mut leaves = Vec::new();
         check_node(&index.view().node, None, None, 0, &mut leaves);
         assert!(
-            leaves.len() as u64 <= KEYS / LEAF_KEYS_MAX as u64 + 2,
+            leaves.len() as u64 <= KEYS / LEAF_KEYS_MAX as u64 + 2 + further_leaves,
             "{} leaves",
             leaves.len()
         );
