@@ -37,6 +37,7 @@ jobs:
           - kubernetes
           - first-light
           - quotas
+          - replica
           - informers
           - kubeadm
           - helm
