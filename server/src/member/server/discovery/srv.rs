@@ -55,7 +55,13 @@ pub(crate) async fn look_up(
 
 async fn attempt(config: &Config, domain: &str, suffix: &str) -> Result<String, String> {
     let (urls, mut failures) = look_up("etcd-server", suffix, domain).await?;
-    let urls = BTreeSet::from_iter(urls);
+    let mut urls = BTreeSet::from_iter(urls);
+    if !urls.is_empty() && !failures.is_empty() {
+        // The name server may have started between the two queries. A partial list would found another cluster.
+        let further;
+        (further, failures) = look_up("etcd-server", suffix, domain).await?;
+        urls.extend(further);
+    }
     let (name, own) = (config.name.clone(), config.cluster.advertise_peer_urls.clone());
     let members = spawn_blocking(move || label(&name, &own, &urls)).await;
     let Some(members) = members.map_err(|error| error.to_string())? else {
