@@ -16,7 +16,11 @@ use crate::mvcc::range::{
     Cursor, FOUND_BYTES, Newest, RangeRead, RangeResult, RangeSize, Reading, Records, SortLimits, Span,
 };
 use crate::revision::Revision;
+use crate::sys::{budget, parallel};
 use crate::tables::{Row, RowSize};
+
+/// Number of records that one thread loads at a time for a large sort by value.
+const PART_RECORDS: usize = if cfg!(test) { 16 } else { 1024 };
 
 /// A range and an index root. It holds no records, and clones are cheap.
 ///
@@ -131,10 +135,17 @@ impl RangeQuery {
         run: impl FnOnce(&Reading<'_, Unshared<'_>>, &Range, &mut RangeRead) -> Result<T, Fault>,
     ) -> Result<T, ReadError> {
         let query = &*self.0;
+        // A sort by value sends nothing until it has read every record. Other threads would not obey this thread's budget.
+        let is_large_sort = self
+            .value_sort_bytes()
+            .is_some_and(|bytes| bytes as u64 >= parallel::BYTES_MIN);
         let reading = Reading {
             root: &query.root,
             present: query.present,
-            records: &Unshared(&query.shared),
+            records: &Unshared {
+                shared: &query.shared,
+                loads_in_parallel: is_large_sort && budget::may_wait(),
+            },
         };
         let mut read = RangeRead::default();
         let result = run(&reading, &query.range, &mut read)?;
@@ -204,29 +215,17 @@ pub(super) fn named_revision(range: &Range) -> Option<u64> {
 
 /// The store's records, with those from the overlay copied. A record in the overlay shares its buffer with
 /// its neighbours, so a slow client would otherwise keep much more memory alive than its records' size.
-struct Unshared<'a>(&'a Shared);
+struct Unshared<'a> {
+    shared: &'a Shared,
+    /// Whether several threads share a lookup of many records.
+    loads_in_parallel: bool,
+}
 
-impl Records for Unshared<'_> {
-    fn rows(&self, revisions: &[Revision]) -> Result<Vec<Option<Arc<Row>>>, Fault> {
-        let unshare = |(row, is_shared): (Arc<Row>, bool)| match is_shared {
-            true => Arc::new(Row {
-                kv: Bytes::copy_from_slice(&row.kv),
-                ..*row
-            }),
-            false => row,
-        };
-        let found = self.0.look_up(
-            revisions,
-            |row| (Arc::clone(row), true),
-            |row| (Arc::new(row), false),
-        )?;
-        Ok(found.into_iter().map(|found| found.map(unshare)).collect())
-    }
-
-    fn pairs(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
+impl Unshared<'_> {
+    fn load(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
         // The copy is made after the lookup, which holds the state lock.
         let found = self
-            .0
+            .shared
             .look_up(revisions, |row| (row.kv.clone(), true), |row| (row.kv, false))?;
         let unshare = |(kv, is_shared): (Bytes, bool)| {
             if is_shared {
@@ -237,20 +236,56 @@ impl Records for Unshared<'_> {
         };
         Ok(found.into_iter().map(|found| found.map(unshare)).collect())
     }
+}
+
+impl Records for Unshared<'_> {
+    fn rows(&self, revisions: &[Revision]) -> Result<Vec<Option<Arc<Row>>>, Fault> {
+        let unshare = |(row, is_shared): (Arc<Row>, bool)| match is_shared {
+            true => Arc::new(Row {
+                kv: Bytes::copy_from_slice(&row.kv),
+                ..*row
+            }),
+            false => row,
+        };
+        let found = self.shared.look_up(
+            revisions,
+            |row| (Arc::clone(row), true),
+            |row| (Arc::new(row), false),
+        )?;
+        Ok(found.into_iter().map(|found| found.map(unshare)).collect())
+    }
+
+    fn pairs(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
+        if !self.loads_in_parallel {
+            return self.load(revisions);
+        }
+        // Each part has neighbouring revisions, so that no two threads read the same pages.
+        let mut places = Vec::from_iter(0..revisions.len());
+        places.sort_unstable_by_key(|place| revisions[*place]);
+        let parts = Vec::from_iter(places.chunks(PART_RECORDS));
+        let load = |part: &&[usize]| self.load(&Vec::from_iter(part.iter().map(|place| revisions[*place])));
+        let mut pairs = vec![None; revisions.len()];
+        for (part, loaded) in parts.iter().zip(parallel::map("kelson-sort", &parts, load)) {
+            for (place, pair) in part.iter().zip(loaded?) {
+                pairs[*place] = pair;
+            }
+        }
+        Ok(pairs)
+    }
 
     fn sizes(&self, revisions: &[Revision]) -> Result<Vec<Option<RowSize>>, Fault> {
-        self.0.sizes(revisions)
+        self.shared.sizes(revisions)
     }
 
     fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>> {
-        self.0.at_or_below(keys, main)
+        self.shared.at_or_below(keys, main)
     }
 
     fn before_deletion(&self, keys: &[Newest]) -> Vec<Option<Revision>> {
-        self.0.before_deletion(keys)
+        self.shared.before_deletion(keys)
     }
 
     fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64> {
-        self.0.count_change(from, to, span, changes_max)
+        self.shared.count_change(from, to, span, changes_max)
     }
 }

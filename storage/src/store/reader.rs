@@ -453,12 +453,7 @@ impl Records for Shared {
         let mut sizes: Vec<_> = revisions.iter().map(in_memory).collect();
         let tables = Arc::clone(&state.tables);
         MutexGuard::unlock_fair(state);
-        let newest = tables.newest();
-        for (revision, size) in revisions.iter().zip(&mut sizes) {
-            if size.is_none() {
-                *size = newest.row_size(*revision)?;
-            }
-        }
+        tables.newest().fill_row_sizes(revisions, &mut sizes)?;
         Ok(sizes)
     }
 

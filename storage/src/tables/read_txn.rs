@@ -129,6 +129,28 @@ impl ReadTxn {
         })
     }
 
+    /// Fills in each of `sizes` that is `None` with the size of the row at the same place in `revisions`, if that row exists.
+    pub(crate) fn fill_row_sizes(
+        &self,
+        revisions: &[Revision],
+        sizes: &mut [Option<RowSize>],
+    ) -> Result<(), Fault> {
+        let mut places = Vec::from_iter((0..sizes.len()).filter(|place| sizes[*place].is_none()));
+        if let Some(bulk) = &self.bulk
+            && places.len() >= super::ANNOUNCED_ROWS_MIN
+        {
+            places.sort_unstable_by_key(|place| revisions[*place]);
+            let ascending = Vec::from_iter(places.iter().map(|place| revisions[*place]));
+            bulk.sizes(&ascending, |found, size| sizes[places[found]] = Some(size))?;
+        }
+        for place in places {
+            if sizes[place].is_none() {
+                sizes[place] = self.row_size(revisions[place])?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns how many of the first `revisions`, which are sorted, it takes to reach `bytes` in overflow pages. That is
     /// all of them if they have fewer bytes there.
     pub(crate) fn rows_within_overflow(&self, revisions: &[Revision], bytes: usize) -> Result<usize, Fault> {

@@ -5,17 +5,16 @@
 //! stores them. Each row is decoded once. A large history is cut into parts, which several threads hash.
 
 use std::collections::HashSet;
-use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 
 use crate::error::{Fault, Rejected};
 use crate::key_value::KeyValue;
 use crate::revision::Revision;
 use crate::store::{HashKv, ReadError, Shared};
 use crate::sys::crc32c::Crc32c;
+use crate::sys::parallel;
 use crate::tables::Row;
 
 /// The name of etcd's key bucket, which is the first input of the hash.
@@ -27,11 +26,8 @@ const BATCH_BYTES: usize = 512 * 1024;
 /// Number of history links that are read before the state lock is released to apply.
 const LINKS_PER_LOCK: usize = if cfg!(test) { 3 } else { 2048 };
 
-/// Size of the database from which several threads hash it, in bytes in use. A smaller one takes a few milliseconds.
-const PARALLEL_BYTES_MIN: u64 = if cfg!(test) { 1 } else { 8 * 1024 * 1024 };
-
-/// Maximum number of threads that compute one hash.
-const THREADS_MAX: usize = 4;
+/// Bytes of rows that one scan of the database visits. Each scan begins with a descent from the root and with short reads.
+const SCAN_BYTES: usize = if cfg!(test) { BATCH_BYTES } else { 4 * 1024 * 1024 };
 
 /// Number of parts that the revisions up to the compact revision are cut into, and also the later ones. There are more parts
 /// than threads, because rows are not spread evenly over the revisions.
@@ -243,34 +239,16 @@ fn hash_rows(
     bump_row: Option<u64>,
     goes_on: GoesOn<'_>,
 ) -> Result<Digest, Fault> {
-    let is_large = shared.projected_size.get() >= PARALLEL_BYTES_MIN;
-    let (parts, threads) = match is_large {
-        true => (
-            split(forgotten.compacted.unwrap_or(0), at),
-            std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
-        ),
-        false => (vec![0..=at], 1),
+    let parts = match shared.projected_size.get() >= parallel::BYTES_MIN {
+        true => split(forgotten.compacted.unwrap_or(0), at),
+        false => vec![0..=at],
     };
-    let (taken, digests) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    let work = || {
-        while let Some(part) = parts.get(taken.fetch_add(1, Ordering::Relaxed)) {
-            let digest = hash_part(shared, part, forgotten, bump_row, goes_on);
-            digests.lock().push((*part.start(), digest));
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 1..threads.min(THREADS_MAX) {
-            // If a thread cannot be started, the others take its parts.
-            let thread = std::thread::Builder::new().name("kelson-hash".to_owned());
-            let _ = thread.spawn_scoped(scope, work);
-        }
-        work();
+    let digests = parallel::map("kelson-hash", &parts, |part| {
+        hash_part(shared, part, forgotten, bump_row, goes_on)
     });
-    let mut digests = digests.into_inner();
-    digests.sort_unstable_by_key(|(first, _)| *first);
     let mut whole = Digest::default();
     whole.update(BUCKET);
-    for (_, digest) in digests {
+    for digest in digests {
         whole.append(digest?);
     }
     Ok(whole)
@@ -381,7 +359,7 @@ fn visit_evicted_rows(
     {
         visit(revision, &row);
         bytes += row.kv.len();
-        if bytes >= BATCH_BYTES {
+        if bytes >= SCAN_BYTES {
             return Ok(Some(Revision::new(revision.main, revision.sub + 1)));
         }
     }

@@ -100,6 +100,24 @@ impl BulkReader {
         Ok(())
     }
 
+    /// Like [`BulkReader::rows`], but finds only the sizes, which needs no decompression. A row with overflow pages counts as not
+    /// found, because its checksum covers those pages too.
+    pub(in crate::tables) fn sizes(
+        &self,
+        revisions: &[Revision],
+        mut found: impl FnMut(usize, row::RowSize),
+    ) -> Result<(), Fault> {
+        let keys: Vec<_> = revisions.iter().map(|revision| revision.to_bytes()).collect();
+        self.rows.look_up(&keys, &mut Vec::new(), |place, value| {
+            if row::bytes_in_pieces(value) == 0
+                && row::decode_entry(&keys[place], value).is_some()
+                && let Some(size) = row::size_of_row(value)
+            {
+                found(place, size);
+            }
+        })
+    }
+
     /// Reads the overflow pages of the given rows, each of which comes with its index in `keys`.
     fn put_together(
         &self,

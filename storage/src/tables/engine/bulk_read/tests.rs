@@ -95,6 +95,10 @@ proptest! {
             // Of those that have been deleted since the durable commit, some may still be there.
             rows.retain(|at, row| model.contains_key(at) || durable.get(at) != Some(row));
             prop_assert_eq!(rows, model.clone());
+            let descending = Vec::from_iter(all.iter().rev().copied());
+            let mut sizes = vec![None; all.len()];
+            tables.newest().fill_row_sizes(&descending, &mut sizes).unwrap();
+            prop_assert_eq!(sizes, Vec::from_iter(descending.iter().map(|at| model.get(at).map(row::RowSize::of))));
             match tables.bulk_for(usize::MAX) {
                 Some(reader) => {
                     prop_assert_eq!(&found(&reader, &all), &durable);
