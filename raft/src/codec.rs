@@ -62,7 +62,7 @@ pub(crate) fn decode_membership(bytes: Bytes) -> io::Result<Membership> {
         .peers
         .into_iter()
         .map(|peer| {
-            let (urls, wants_vote) = (peer.urls, marked.contains(&peer.id));
+            let (urls, wants_vote) = (peer.urls.into(), marked.contains(&peer.id));
             (peer.id, PeerNode { urls, wants_vote })
         })
         .collect();
@@ -85,7 +85,7 @@ fn membership_message(membership: &Membership) -> peer::Membership {
             .nodes()
             .map(|(id, node)| peer::Peer {
                 id: *id,
-                urls: node.urls.clone(),
+                urls: node.urls.to_vec(),
             })
             .collect(),
     }
@@ -153,7 +153,7 @@ mod tests {
                 (
                     id,
                     PeerNode {
-                        urls: vec![format!("http://h{id}:2380")],
+                        urls: [format!("http://h{id}:2380")].into(),
                         wants_vote: id == 4,
                     },
                 )

@@ -342,7 +342,7 @@ impl Log {
                 let peers = membership.nodes();
                 Content::Membership {
                     voters: voters.map(|voters| voters.iter().copied().collect()).collect(),
-                    peers: peers.map(|(id, node)| (*id, node.urls.clone())).collect(),
+                    peers: peers.map(|(id, node)| (*id, node.urls.to_vec())).collect(),
                 }
             }
         })

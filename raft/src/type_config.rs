@@ -57,8 +57,8 @@ pub(crate) fn voters_of(membership: &StoredMembership) -> impl Iterator<Item = u
 /// The data that openraft's membership keeps for a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerNode {
-    /// Peer URLs, as configured.
-    pub urls: Vec<String>,
+    /// Peer URLs, as configured. They are shared, because openraft on a follower clones the leader's node many times per append.
+    pub urls: Arc<[String]>,
     /// Whether the member was added as a voter. It is a learner until the leader promotes it, and the mark
     /// stays afterwards, because openraft cannot change a node and its role in one entry.
     pub wants_vote: bool,

@@ -89,7 +89,7 @@ pub(crate) trait AppliedState: Send + Sync {
 
 impl AppliedState for StoreReader {
     fn has_published(&self, id: u64) -> bool {
-        (self.members().iter()).any(|member| member.id == id && !member.name.is_empty())
+        self.is_published(id)
     }
 
     fn is_removed(&self, id: u64) -> bool {

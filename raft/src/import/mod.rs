@@ -29,7 +29,7 @@ pub fn encode_membership(members: &[MemberRecord]) -> Option<Bytes> {
         (
             member.id,
             PeerNode {
-                urls,
+                urls: urls.into(),
                 ..PeerNode::default()
             },
         )

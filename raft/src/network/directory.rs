@@ -104,7 +104,7 @@ impl Directory {
     /// Those that it advertises come last. They keep a member reachable between a MemberUpdate and its move. Without
     /// them, a restart in that time would cost a cluster of two its quorum, and with it the means to undo the update.
     pub(crate) fn urls(&self, peer: u64) -> Vec<String> {
-        let Some(mut urls) = self.members().get_node(&peer).map(|node| node.urls.clone()) else {
+        let Some(mut urls) = self.members().get_node(&peer).map(|node| node.urls.to_vec()) else {
             return Vec::new();
         };
         let advertised = self.advertised.lock().get(&peer).and_then(Weak::upgrade);

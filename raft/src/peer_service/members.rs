@@ -117,7 +117,7 @@ impl PeerService {
             peer::ClusterMember {
                 id,
                 name: record.map(|record| record.name.clone()).unwrap_or_default(),
-                urls: node.urls.clone(),
+                urls: node.urls.to_vec(),
                 is_voter: Role::of(membership.membership(), id) == Some(Role::Voter),
                 has_run: self.context.amnesia.has_run(id),
             }

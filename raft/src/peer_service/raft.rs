@@ -25,7 +25,7 @@ use crate::network::inbound::Inbound;
 use crate::network::session::FRAMES_QUEUED_MAX;
 use crate::replication::waiting_peers::WatchersExtension;
 use crate::replication::{ConflictExtension, FollowerLog, TransferRequest};
-use crate::type_config::{TypeConfig, Vote};
+use crate::type_config::{TypeConfig, Vote, voters_of};
 
 /// Maximum number of requests per connection without a response. It exceeds what a peer keeps in flight.
 const REQUESTS_MAX: usize = 2 * FRAMES_QUEUED_MAX;
@@ -87,13 +87,7 @@ impl PeerService {
         if let Ok(Reply::Append(Ok(_), committed)) = reply {
             let applied = &self.changes.local.applied;
             let has_applied = |(at, _): &(Option<LogPosition>, u64)| at.map(|at| at.index) >= committed;
-            let is_voter = || {
-                self.context
-                    .directory
-                    .members()
-                    .voter_ids()
-                    .any(|id| id == self.context.id)
-            };
+            let is_voter = || voters_of(&self.context.directory.members()).any(|id| id == self.context.id);
             if !has_applied(&applied.borrow()) && !is_voter() {
                 let _waiting = InFlight::new(&self.context.health.paced_appends);
                 applied

@@ -404,7 +404,7 @@ fn member_records(membership: &Membership) -> Vec<MemberRecord> {
         .nodes()
         .map(|(id, node)| MemberRecord {
             id: *id,
-            peer_urls: node.urls.clone(),
+            peer_urls: node.urls.to_vec(),
             is_learner: learners.contains(id),
             ..MemberRecord::default()
         })

@@ -205,6 +205,12 @@ impl StoreReader {
         self.shared.state.lock().members.values().cloned().collect()
     }
 
+    /// Whether member `id` has published its name, which it does when it first serves.
+    pub fn is_published(&self, id: u64) -> bool {
+        let members = &self.shared.state.lock().members;
+        members.get(&id).is_some_and(|member| !member.name.is_empty())
+    }
+
     /// The sorted ids of removed members, which may never rejoin.
     pub fn removed_members(&self) -> Vec<u64> {
         self.shared.state.lock().removed_members.iter().copied().collect()

@@ -26,13 +26,19 @@ impl Role {
     /// Returns the role of `id`, or `None` if it is not a member.
     pub(crate) fn of(membership: &Membership, id: u64) -> Option<Self> {
         let node = membership.get_node(&id)?;
-        Some(if membership.voter_ids().any(|voter| voter == id) {
-            Self::Voter
-        } else if node.wants_vote {
-            Self::JoiningVoter
-        } else {
-            Self::Learner
-        })
+        Some(
+            if membership
+                .get_joint_config()
+                .iter()
+                .any(|voters| voters.contains(&id))
+            {
+                Self::Voter
+            } else if node.wants_vote {
+                Self::JoiningVoter
+            } else {
+                Self::Learner
+            },
+        )
     }
 
     /// Returns the ids of the members in this role.
@@ -175,7 +181,7 @@ impl Roster {
             },
             MemberChange::Update { peer_urls, .. } => {
                 let node = draft.nodes.remove(&id).ok_or(ChangeError::NotFound)?;
-                if node.urls == *peer_urls {
+                if *node.urls == **peer_urls {
                     return Ok(None);
                 }
                 // Mutant: a learner whose URLs change is taken for a voter.
@@ -215,14 +221,14 @@ impl Draft {
     }
 
     fn add(&mut self, id: u64, urls: &[String], wants_vote: bool) -> Result<(), ChangeError> {
-        let mut taken = self.nodes.values().flat_map(|node| &node.urls);
+        let mut taken = self.nodes.values().flat_map(|node| node.urls.iter());
         if taken.any(|url| urls.contains(url)) {
             return Err(ChangeError::PeerUrlExists);
         }
         if self.nodes.len() >= MEMBERS_MAX {
             return Err(ChangeError::TooManyMembers);
         }
-        let urls = urls.to_vec();
+        let urls = urls.into();
         self.nodes.insert(id, PeerNode { urls, wants_vote });
         Ok(())
     }

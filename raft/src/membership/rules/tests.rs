@@ -18,7 +18,7 @@ fn roster(members: &str) -> Roster {
             .collect()
     };
     let node = |id| PeerNode {
-        urls: urls(id),
+        urls: urls(id).into(),
         wants_vote: ids("J").contains(&id),
     };
     let nodes: BTreeMap<_, _> = ids("VduJL").into_iter().map(|id| (id, node(id))).collect();

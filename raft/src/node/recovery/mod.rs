@@ -197,7 +197,7 @@ fn bootstrap(opened: &mut Opened, config: &NodeConfig) -> Result<(), Fault> {
         (
             member.id,
             PeerNode {
-                urls,
+                urls: urls.into(),
                 wants_vote: false,
             },
         )
