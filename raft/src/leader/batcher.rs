@@ -168,8 +168,11 @@ impl Batcher {
         let mut in_flight = FuturesUnordered::new();
         let mut window = ENTRIES_IN_FLIGHT_MAX;
         loop {
-            // Let the other ready tasks queue their commands first, so that those share the entry.
-            tokio::task::yield_now().await;
+            // Under load, let the other ready tasks queue their commands first, so that those share the entry. An idle leader
+            // saves the system call that a yield costs.
+            if !in_flight.is_empty() {
+                tokio::task::yield_now().await;
+            }
             while in_flight.len() < window
                 && self.pauses.load(Ordering::Relaxed) == 0
                 && let Some(batch) = self.take_batch()

@@ -27,7 +27,7 @@ use super::downgrade::LevelWatch;
 use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
 use super::recovery::{Opened, Replay, parent, recover, unusable};
-use super::relay::{derive, follow_revisions};
+use super::relay::derive;
 use super::roster::RosterWatch;
 use super::session::SessionStart;
 use super::space::{SpaceKeeper, SpaceState};
@@ -104,6 +104,7 @@ struct StateLayer {
     thread: Running,
     pending: Arc<Mutex<PendingProposals>>,
     applied: watch::Receiver<(Option<LogPosition>, u64)>,
+    revisions: watch::Receiver<u64>,
     membership: watch::Receiver<Arc<StoredMembership>>,
     lease_changes: mpsc::UnboundedReceiver<LeaseChange>,
     hashes: Arc<StateHashes>,
@@ -190,7 +191,6 @@ async fn start(environment: Environment, config: NodeConfig, options: NodeOption
     let leader_changes = derive(&base.tasks, election.leadership.clone(), |now| {
         (now.leader, now.term)
     });
-    let applied_revisions = follow_revisions(&base.tasks, state.applied.clone(), state.reader.clone());
     let key = base.environment.disk.encoding().keys.active_id();
     let conversion = Conversion {
         raft: consensus.raft.clone(),
@@ -216,7 +216,7 @@ async fn start(environment: Environment, config: NodeConfig, options: NodeOption
         history: election.history,
         leader_changes,
         applied: state.applied,
-        applied_revisions,
+        applied_revisions: state.revisions,
         lease_changes: Mutex::new(Some(state.lease_changes)),
         leader_service: consensus.leader_service,
         fault: base.fault,
@@ -331,6 +331,7 @@ fn start_state_machine(
     )?;
     let pending = Arc::new(Mutex::new(PendingProposals::new(config.id, log.incarnation)));
     let (applied_sender, applied) = watch::channel((store.applied(), reader.revision()));
+    let (revision_sender, revisions) = watch::channel(reader.revision());
     let (membership_sender, membership) = watch::channel(Arc::default());
     let (lease_sender, lease_changes) = mpsc::unbounded_channel();
     let hashes = Arc::new(StateHashes::default());
@@ -340,6 +341,7 @@ fn start_state_machine(
         feeds: Feeds {
             pending: pending.clone(),
             applied: applied_sender,
+            revisions: revision_sender,
             membership: membership_sender,
             leases: lease_sender,
             hashes: hashes.clone(),
@@ -360,6 +362,7 @@ fn start_state_machine(
         thread,
         pending,
         applied,
+        revisions,
         membership,
         lease_changes,
         hashes,

@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use futures::{Stream, StreamExt};
 use kelson_proto::peer;
 use kelson_storage::mutant;
@@ -13,7 +15,7 @@ use openraft::OptionalSend;
 use openraft::base::BoxStream;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
 
 use super::hint::ConflictExtension;
 use super::reported_vote::Exchange;
@@ -75,6 +77,7 @@ impl PeerClient {
             input: Some(input),
             reply_deadline: Instant::now() + STREAM_STALL_MAX,
             notification: None,
+            delay: None,
         };
         let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
@@ -223,8 +226,13 @@ struct Pipeline<'s, S> {
     input: Option<S>,
     /// When the stream ends unless a response arrives.
     reply_deadline: Instant,
-    /// A delayed commit notification and its deadline. The next append supersedes it.
-    notification: Option<(peer::AppendRequest, Instant)>,
+    /// A commit notification that waits until `delay` ends. The next append supersedes it.
+    notification: Option<peer::AppendRequest>,
+    /// The time after the newest append in which notifications may wait.
+    ///
+    /// It starts with the append and not with the notification. Under steady load each timer then replaces an earlier one, whereas
+    /// a timer that is earlier than all others costs tokio two system calls.
+    delay: Option<Pin<Box<Sleep>>>,
     waiting_peer: WaitingPeer,
 }
 
@@ -240,7 +248,6 @@ where
                 return Ok(None);
             }
             let may_send = self.session.has_room();
-            let notification_due = self.notification.as_ref().map(|(_, due)| *due);
             let mut message = tokio::select! {
                 biased;
                 frame = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
@@ -263,19 +270,23 @@ where
                         continue;
                     };
                     let message = append_message(&self.client.network.vote_state, &request);
-                    let notification = self.notification.take();
-                    if request.entries.is_empty() && self.waiting_peer.can_wait() {
-                        let due = notification.map_or_else(|| Instant::now() + COMMIT_NOTIFY_DELAY, |(_, due)| due);
-                        self.notification = Some((message, due));
-                        continue;
-                    }
+                    self.notification = None;
                     if !request.entries.is_empty() {
                         self.waiting_peer.appends(&request.entries, Instant::now());
+                        self.delay = self.waiting_peer.allows_delays().then(|| Box::pin(sleep(COMMIT_NOTIFY_DELAY)));
+                    } else if self.delay.is_some() && self.waiting_peer.can_wait() {
+                        self.notification = Some(message);
+                        continue;
                     }
                     message
                 }
-                () = wait_until(notification_due, &mut self.waiting_peer), if notification_due.is_some() => {
-                    let Some((message, _)) = self.notification.take() else { continue };
+                Some(()) = OptionFuture::from(self.delay.as_mut()) => {
+                    self.delay = None;
+                    let Some(message) = self.notification.take() else { continue };
+                    message
+                }
+                () = self.waiting_peer.read_waits(), if self.notification.is_some() => {
+                    let Some(message) = self.notification.take() else { continue };
                     message
                 }
             };
@@ -297,15 +308,6 @@ where
                 .in_flight
                 .push_back(self.session.request(Kind::Append, message)?);
         }
-    }
-}
-
-/// Resolves when a delayed notification is due, or a read waits for it.
-async fn wait_until(due: Option<Instant>, peer: &mut WaitingPeer) {
-    if let Some(due) = due {
-        // Setting the earliest timer costs a system call, so the responses to clients go first.
-        tokio::task::yield_now().await;
-        let _ = timeout_at(due, peer.read_waits()).await;
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::type_config::{Entry, LogId, TypeConfig};
 
-/// Maximum time for which a commit notification waits. It waits only if the last two appends were at most this
+/// Time after an append until which a commit notification waits for the next one. It waits only if the last two appends were at most this
 /// far apart, which takes about 300 writes per second.
 pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(3);
 
@@ -107,9 +107,14 @@ impl WaitingPeer {
         self.has_watchers = WatchersExtension::decode(response).is_ok_and(|extension| extension.has_watchers);
     }
 
+    /// Whether the load and the peer's watchers allow any notification to wait.
+    pub(super) fn allows_delays(&self) -> bool {
+        self.is_steady && !self.has_watchers
+    }
+
     /// Whether a notification may wait for the next append.
     pub(super) fn can_wait(&self) -> bool {
-        self.is_steady && !self.has_watchers && self.told >= self.own_entry.max(*self.read_index.borrow())
+        self.allows_delays() && self.told >= self.own_entry.max(*self.read_index.borrow())
     }
 
     /// Resolves when a read waits for a commit that was not sent.

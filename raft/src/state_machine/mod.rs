@@ -86,6 +86,8 @@ pub(crate) struct Feeds {
     pub(crate) pending: Arc<Mutex<PendingProposals>>,
     /// The newest applied position and the main revision there.
     pub(crate) applied: watch::Sender<(Option<LogPosition>, u64)>,
+    /// The main revision, for watchers. It is also sent when permissions change, but not for other entries.
+    pub(crate) revisions: watch::Sender<u64>,
     /// The newest applied membership.
     pub(crate) membership: watch::Sender<Arc<StoredMembership>>,
     /// Lease changes, for the lease expiry task.
@@ -111,6 +113,8 @@ pub(crate) struct StateMachine {
     metrics: Arc<Metrics>,
     memberships: Memberships,
     backpressure: Backpressure,
+    /// The main revision and the version of the permissions when [`Feeds::revisions`] was last sent.
+    announced: (u64, u64),
 }
 
 /// The memberships that were in force at positions a checkpoint may have, oldest first. Clones share the list,
@@ -253,6 +257,7 @@ impl StateMachine {
             feeds.hashes.record(at, store.rolling_hash());
         }
         Ok(Self {
+            announced: (store.reader().revision(), store.reader().auth_version()),
             store: Some(store),
             feeds: Arc::new(feeds),
             log,
@@ -345,8 +350,12 @@ impl StateMachine {
     /// Tells everybody who waits for apply where it stands.
     fn publish(&mut self) {
         let store = self.store();
-        let now = (store.applied(), store.reader().revision());
-        self.feeds.applied.send_replace(now);
+        let (applied, reader) = (store.applied(), store.reader());
+        let now @ (revision, _) = (reader.revision(), reader.auth_version());
+        self.feeds.applied.send_replace((applied, revision));
+        if std::mem::replace(&mut self.announced, now) != now {
+            self.feeds.revisions.send_replace(revision);
+        }
         self.storage.wake();
     }
 
