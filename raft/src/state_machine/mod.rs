@@ -364,7 +364,10 @@ impl StateMachine {
     async fn wait_for_the_database(&mut self) -> Result<(), io::Error> {
         let unwritten = self.store().reader().unwritten_bytes();
         match self.backpressure.pause(unwritten) {
-            Some(pause) => tokio::time::sleep(pause).await,
+            Some(pause) => {
+                self.storage.step_now();
+                tokio::time::sleep(pause).await;
+            }
             None if unwritten <= UNWRITTEN_BYTES_MAX => return Ok(()),
             None => {}
         }

@@ -159,8 +159,8 @@ impl StorageThread {
         }
     }
 
-    /// Makes the thread commit without a pause, so that it learns of a new compaction.
-    fn step_now(&self) {
+    /// Makes the thread commit without a pause, because it must learn of a new compaction or apply waits for it.
+    pub(super) fn step_now(&self) {
         {
             let mut inbox = self.shared.inbox.lock();
             self.shared.activity().expect();

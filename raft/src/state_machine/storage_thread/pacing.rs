@@ -19,7 +19,7 @@ pub(super) const STEP_PAUSE: Duration = Duration::from_millis(50);
 
 /// Pause between two steps while their rows are few. At 500 puts of 2 KiB per second, the fixed cost of a step
 /// is otherwise most of the thread's work.
-const STEP_PAUSE_MAX: Duration = Duration::from_millis(250);
+const STEP_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Bytes of rows that a step should write. Its pause lies between [`STEP_PAUSE`] and [`STEP_PAUSE_MAX`].
 const STEP_BYTES: u64 = 256 * 1024;
@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn steps_are_further_apart_while_rows_are_few() {
         let pause = |kib: u64| step_pause(kib * 1024, Duration::from_secs(1)).as_millis();
-        assert_eq!([0, 1024, 2048, 100_000].map(pause), [250, 250, 125, 50]);
+        assert_eq!([0, 1024, 2048, 100_000].map(pause), [500, 250, 125, 50]);
     }
 
     #[tokio::test(start_paused = true)]
