@@ -16,6 +16,7 @@ RUN cargo build --locked --release --bin kelson \
     && ln -s kelson /out/usr/local/bin/etcd \
     && install -D -m 0644 LICENSE /out/usr/share/doc/kelson/copyright \
     && install -m 0644 THIRD-PARTY-NOTICES /out/usr/share/doc/kelson/ \
+    && install -D -m 0644 deploy/docker/musl-copyright /out/usr/share/doc/musl/copyright \
     && install -D -m 0644 /etc/ssl/certs/ca-certificates.crt /out/etc/ssl/certs/ca-certificates.crt \
     && install -d -m 1777 /out/tmp \
     && install -d -m 0770 -o 65532 -g 0 /out/var/lib/etcd \

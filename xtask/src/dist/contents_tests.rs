@@ -54,4 +54,11 @@ fn the_image_has_the_notices() {
 fn the_dockerfile_installs_the_notices() {
     let dockerfile = fs::read_to_string(workspace().join("deploy/docker/Dockerfile")).unwrap();
     assert!(dockerfile.contains(&format!(" {CRATE_NOTICES} /out/usr/share/doc/kelson/ ")));
+    let musl = "deploy/docker/musl-copyright";
+    assert!(dockerfile.contains(&format!(" {musl} /out/usr/share/doc/musl/")));
+    assert!(
+        fs::read_to_string(workspace().join(musl))
+            .unwrap()
+            .contains("Rich Felker")
+    );
 }
