@@ -113,6 +113,7 @@ impl Bulletin for TimeExchange {
         else {
             // The peer may have been rolled back a moment ago, so its last measurement must not count.
             self.peers.lock().remove(&peer);
+            self.tokens.meet_older_peer(now);
             return;
         };
         self.tokens.merge(&tokens, now);

@@ -18,6 +18,8 @@ const CLOCKS_MAX: usize = 32;
 const AGREEMENT: Duration = Duration::from_millis(500);
 /// Time after which the peers are taken to know a new clock or range. They exchange reports once a second.
 const KNOWN_AFTER: Duration = Duration::from_secs(2);
+/// Time after its last report for which a peer counts as present.
+const PRESENT_FOR: Duration = Duration::from_secs(5);
 /// Time by which a clock's range reaches beyond the newest expiry, so that peers know the range before they meet a token in it.
 const RANGE_MARGIN: Duration = Duration::from_secs(60);
 /// The bits of an expiry that hold the id of its clock.
@@ -74,6 +76,10 @@ pub(super) struct TokenClocks {
     clocks: BTreeMap<u8, Clock>,
     /// The first id that is tried for a new clock.
     next_id: u8,
+    /// The monotonic time until which a peer with token clocks counts as present.
+    peer_until: Duration,
+    /// The same for a peer that reads each expiry by its wall clock.
+    older_peer_until: Duration,
 }
 
 impl TokenClocks {
@@ -82,6 +88,8 @@ impl TokenClocks {
         Self {
             clocks: BTreeMap::new(),
             next_id: first_id,
+            peer_until: Duration::ZERO,
+            older_peer_until: Duration::ZERO,
         }
     }
 
@@ -132,12 +140,15 @@ impl TokenClocks {
     }
 
     /// Returns the clock that is closest to the wall clock among those that the peers know, or else the one that they will know first.
+    ///
+    /// Without peers, or beside an older release, a wall clock may judge the token. Then only the closeness counts.
     fn for_issuing(&self, ttl: Duration, now: Now) -> (&u8, &Clock) {
+        let are_shared = (self.older_peer_until..self.peer_until).contains(&now.monotonic);
         let best = self.clocks.iter().min_by_key(|(_, clock)| {
             let unknown_for = clock.known_from.saturating_sub(clock.read(now));
             (
                 clock.lacks_range(ttl, now),
-                unknown_for,
+                are_shared.then_some(unknown_for),
                 clock.distance_to_wall(now),
             )
         });
@@ -164,8 +175,14 @@ impl TokenClocks {
         self.clocks.iter().map(report).collect()
     }
 
+    /// Takes note of a peer that has no token clocks.
+    pub(super) fn meet_older_peer(&mut self, now: Now) {
+        self.older_peer_until = now.monotonic + PRESENT_FOR;
+    }
+
     /// Takes the clocks of a peer. A clock only moves forward, so a report that was delayed extends no token.
     pub(super) fn merge(&mut self, reports: &[ClockReport], now: Now) {
+        self.peer_until = now.monotonic + PRESENT_FOR;
         for report in reports.iter().take(CLOCKS_MAX) {
             let Ok(id) = u8::try_from(report.id) else { continue };
             let [reading, first, last] =
@@ -280,6 +297,21 @@ mod tests {
             [10, 599, 600].map(|second| accepts(&restarted, expiry, at(second, 0))),
             [true, true, false]
         );
+    }
+
+    #[test]
+    fn a_correction_counts_immediately_unless_all_peers_know_the_earlier_clock() {
+        for (has_peer, has_older_peer, error) in [(false, false, 0), (true, true, 0), (true, false, 600)] {
+            let (mut clocks, now) = (TokenClocks::new(0), at(10, 0));
+            clocks.follow_wall_clock(TTL, at(0, 600));
+            if has_peer {
+                clocks.merge(&[], now);
+            }
+            if has_older_peer {
+                clocks.meet_older_peer(now);
+            }
+            assert!(clocks.expiry(TTL, now).abs_diff(at(10, error).wall + TTL) < Duration::from_millis(256));
+        }
     }
 
     #[test]

@@ -243,7 +243,7 @@ impl Tokens {
     fn retired_keys<'a>(&self, auth: &'a Auth, now: Now) -> Vec<&'a Secret> {
         self.retired
             .lock()
-            .accepted(auth.retired_token_keys(), now.monotonic)
+            .accepted(auth.retired_token_keys(), self.ttl, now.monotonic)
     }
 
     /// Starts the grace period of each key that `auth` has retired since the last call, and follows a step of the wall clock. It must be
@@ -253,7 +253,7 @@ impl Tokens {
     pub(super) fn tick(&self, auth: &Auth, now: Now) -> bool {
         self.retired
             .lock()
-            .observe(auth.retired_token_keys(), now.monotonic + self.ttl);
+            .observe(auth.retired_token_keys(), now.monotonic);
         self.clocks.lock().follow_wall_clock(self.ttl, now)
     }
 
@@ -270,6 +270,11 @@ impl Tokens {
     pub(super) fn merge(&self, report: &TokenReport, now: Now) {
         self.clocks.lock().merge(&report.clocks, now);
         self.retired.lock().merge(&report.retired_keys, now.monotonic);
+    }
+
+    /// Takes note of a peer that sends no report, because it runs a release before 0.6.0.
+    pub(super) fn meet_older_peer(&self, now: Now) {
+        self.clocks.lock().meet_older_peer(now);
     }
 
     /// Returns `now` by the clock on which verified tokens of this kind expire.

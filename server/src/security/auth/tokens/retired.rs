@@ -3,15 +3,14 @@
 //! The disk of a removed member has the key, so the key must end. But some clients present their old token on a stream that moves
 //! away from that member, and log in again only after a unary call has failed. So the key ends one token TTL later.
 //!
-//! The log has no times. A member that replays a removal, or applies it late, learns from its peers how much of that TTL is left.
+//! The log has no times. A member that replays a removal, or applies it late, learns from its peers how long ago it happened.
+//! Each member adds its own TTL, because the members' settings can differ.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use kelson_storage::auth::Secret;
-
-use crate::security::auth::now::millis;
 
 /// Most grace periods that are kept besides those of the store's retired keys. The store keeps 8 keys.
 const OTHER_KEYS_MAX: usize = 16;
@@ -21,15 +20,15 @@ const OTHER_KEYS_MAX: usize = 16;
 pub(in crate::security::auth) struct GraceReport {
     #[prost(fixed64, tag = "1")]
     fingerprint: u64,
-    /// 0 if the grace period has ended.
+    /// The time since the key was retired.
     #[prost(uint64, tag = "2")]
-    remaining_ms: u64,
+    age_ms: u64,
 }
 
 struct Grace {
-    /// The earliest end that any member has computed, in monotonic time.
-    end: Duration,
-    /// Whether some member was serving when it applied the removal. If not, `end` is only an upper bound, and the key is refused.
+    /// The earliest start that any member has seen, in microseconds of monotonic time. It can precede that time's origin.
+    start: i128,
+    /// Whether some member was serving when it applied the removal. If not, `start` is only an upper bound, and the key is refused.
     is_dated: bool,
 }
 
@@ -42,56 +41,61 @@ pub(super) struct RetiredKeys {
 }
 
 impl RetiredKeys {
-    /// Takes note of the store's `retired` keys. The grace period of each ends at `end` at the latest.
+    /// Takes note of the store's `retired` keys. The grace period of each starts `now` at the latest.
     ///
     /// The keys of the first call come from the replay of the log, so only a peer can tell when they were retired.
-    pub(super) fn observe(&mut self, retired: &[Secret], end: Duration) {
+    pub(super) fn observe(&mut self, retired: &[Secret], now: Duration) {
         let keys: Vec<_> = retired.iter().map(fingerprint).collect();
-        let is_dated = self.observed.is_some();
+        let (start, is_dated) = (micros(now), self.observed.is_some());
         for key in &keys {
-            let grace = self.periods.entry(*key).or_insert(Grace { end, is_dated });
-            grace.end = grace.end.min(end);
+            self.periods.entry(*key).or_insert(Grace { start, is_dated });
         }
         self.observed = Some(keys);
         self.prune();
     }
 
-    /// Returns those of the store's `retired` keys that are in their grace period at `now`. One that has not been observed yet was
+    /// Returns those of the store's `retired` keys that are in their grace period of `ttl` at `now`. One that has not been observed yet was
     /// retired a moment ago.
-    pub(super) fn accepted<'k>(&self, retired: &'k [Secret], now: Duration) -> Vec<&'k Secret> {
+    pub(super) fn accepted<'k>(
+        &self,
+        retired: &'k [Secret],
+        ttl: Duration,
+        now: Duration,
+    ) -> Vec<&'k Secret> {
         let is_accepted = |key: &&Secret| match self.periods.get(&fingerprint(key)) {
-            Some(grace) => grace.is_dated && now < grace.end,
+            Some(grace) => grace.is_dated && micros(now) < grace.start + micros(ttl),
             None => self.observed.is_some(),
         };
         retired.iter().filter(is_accepted).collect()
     }
 
-    /// Returns the grace periods whose end is known, for a peer.
+    /// Returns the grace periods whose start is known, for a peer.
     pub(super) fn report(&self, now: Duration) -> Vec<GraceReport> {
-        // Rounded up, or every exchange would shorten the period.
-        let remaining_ms = |end: Duration| {
-            end.checked_sub(now)
-                .map_or(0, |left| millis(left).saturating_add(1))
-        };
         let dated = self.periods.iter().filter(|(_, grace)| grace.is_dated);
         dated
             .map(|(key, grace)| GraceReport {
                 fingerprint: *key,
-                remaining_ms: remaining_ms(grace.end),
+                // Rounded down, or every exchange would shorten the period.
+                age_ms: u64::try_from((micros(now) - grace.start).max(0) / 1000).unwrap_or(u64::MAX),
             })
             .collect()
     }
 
-    /// Takes the grace periods of a peer. The earlier end counts.
+    /// Takes the grace periods of a peer. The earlier start counts.
     pub(super) fn merge(&mut self, reports: &[GraceReport], now: Duration) {
         for report in reports.iter().take(2 * OTHER_KEYS_MAX) {
-            let reported = now + Duration::from_millis(report.remaining_ms);
-            let end = self
+            let reported = micros(now) - micros(Duration::from_millis(report.age_ms));
+            let start = self
                 .periods
                 .get(&report.fingerprint)
-                .map_or(reported, |known| known.end.min(reported));
-            self.periods
-                .insert(report.fingerprint, Grace { end, is_dated: true });
+                .map_or(reported, |known| known.start.min(reported));
+            self.periods.insert(
+                report.fingerprint,
+                Grace {
+                    start,
+                    is_dated: true,
+                },
+            );
         }
         self.prune();
     }
@@ -100,12 +104,16 @@ impl RetiredKeys {
     fn prune(&mut self) {
         let listed = self.observed.as_deref().unwrap_or_default();
         let others = self.periods.iter().filter(|(key, _)| !listed.contains(key));
-        let mut others: Vec<_> = others.map(|(key, grace)| (grace.end, *key)).collect();
+        let mut others: Vec<_> = others.map(|(key, grace)| (grace.start, *key)).collect();
         others.sort_unstable();
         for (_, key) in others.iter().rev().skip(OTHER_KEYS_MAX) {
             self.periods.remove(key);
         }
     }
+}
+
+fn micros(time: Duration) -> i128 {
+    time.as_micros().cast_signed()
 }
 
 /// Returns a number that identifies `key` without revealing it: the first 8 bytes of its SHA-256.
@@ -118,15 +126,17 @@ fn fingerprint(key: &Secret) -> u64 {
 mod tests {
     use super::*;
 
+    const TTL: Duration = Duration::from_secs(300);
+
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
-    /// Returns a member that was serving when it applied the retirement of `keys`, one TTL before `end`.
-    fn serving(keys: &[Secret], end: u64) -> RetiredKeys {
+    /// Returns a member that was serving when it applied the retirement of `keys` at second `start`.
+    fn serving(keys: &[Secret], start: u64) -> RetiredKeys {
         let mut member = RetiredKeys::default();
         member.observe(&[], at(0));
-        member.observe(keys, at(end));
+        member.observe(keys, at(start));
         member
     }
 
@@ -134,24 +144,38 @@ mod tests {
     fn a_member_that_replays_a_removal_or_applies_it_late_ends_the_key_with_its_peers() {
         let keys = [Secret::new(b"key")];
         let mut joined = RetiredKeys::default();
-        joined.observe(&keys, at(500));
-        joined.observe(&keys, at(501));
-        assert!(joined.accepted(&keys, at(201)).is_empty() && joined.report(at(201)).is_empty());
-        for mut member in [joined, serving(&keys, 500), serving(&[], 0)] {
-            member.merge(&serving(&keys, 300).report(at(201)), at(201));
-            assert_eq!(member.accepted(&keys, at(299)).len(), 1);
-            assert!(member.accepted(&keys, at(301)).is_empty());
+        joined.observe(&keys, at(200));
+        joined.observe(&keys, at(201));
+        assert!(joined.accepted(&keys, TTL, at(201)).is_empty() && joined.report(at(201)).is_empty());
+        for mut member in [joined, serving(&keys, 200), serving(&[], 0)] {
+            member.merge(&serving(&keys, 0).report(at(201)), at(201));
+            assert_eq!(member.accepted(&keys, TTL, at(299)).len(), 1);
+            assert!(member.accepted(&keys, TTL, at(301)).is_empty());
         }
+    }
+
+    #[test]
+    fn a_member_with_a_shorter_ttl_does_not_end_the_key_on_its_peers() {
+        let keys = [Secret::new(b"key")];
+        let (mut voter, mut joined) = (serving(&keys, 1000), RetiredKeys::default());
+        joined.observe(&keys, at(1));
+        joined.merge(&voter.report(at(1100)), at(1));
+        assert!(joined.accepted(&keys, at(5), at(1)).is_empty());
+        voter.merge(&joined.report(at(11)), at(1110));
+        assert_eq!(
+            [1299, 1300].map(|second| voter.accepted(&keys, TTL, at(second)).len()),
+            [1, 0]
+        );
     }
 
     #[test]
     fn no_report_revives_a_key_and_the_periods_are_bounded() {
         let keys = [Secret::new(b"key")];
-        let mut member = serving(&keys, 300);
+        let mut member = serving(&keys, 0);
         for number in 0..200 {
-            let late = serving(&[keys[0].clone(), Secret::new(&[number])], 900);
+            let late = serving(&[keys[0].clone(), Secret::new(&[number])], 600);
             member.merge(&late.report(at(600)), at(600));
-            assert!(member.accepted(&keys, at(600)).is_empty());
+            assert!(member.accepted(&keys, TTL, at(600)).is_empty());
         }
         assert_eq!(member.periods.len(), OTHER_KEYS_MAX + 1);
     }
