@@ -200,6 +200,33 @@ def every_command_completes_after_an_interruption() -> None:
             return
 
 
+def files_that_only_etcd_can_use_are_refused() -> None:
+    run("cp /etc/etcd.env /etc/etcd.flags /run; install -d -o etcd /run/logs; install -m 600 -o etcd /dev/null /run/secret")
+    for variable, flags, text in [
+        ("", "--enable-log-rotation --log-outputs /run/logs/new.log", "cannot write to the log /run/logs/new.log"),
+        ("ETCD_AUTH_ROOT_PASSWORD_FILE=/run/secret", "", "cannot read /run/secret"),
+        # The user kelson need not be able to open a file that systemd passes as standard error.
+        ("", "--log-outputs /dev/stderr", None),
+    ]:
+        run(f"systemctl stop etcd; chown etcd /run/log; echo ' {variable}' >> /etc/etcd.env; echo ' {flags}' >> /etc/etcd.flags")
+        run("systemctl start --no-block etcd")
+        serves("etcd")
+        changes_nothing(f"from-etcd {DIRECTORIES} --check", text or "The checks passed", 1 if text else 0)
+        run("cp /run/etcd.env /run/etcd.flags /etc")
+    run("systemctl stop etcd; systemctl start --no-block etcd")
+    serves("etcd")
+
+
+def the_data_returns_to_a_path_that_is_no_link_any_more() -> None:
+    run(f"systemctl stop etcd; mv '{DATA}' /var/lib/store; ln -s /var/lib/store '{DATA}'; systemctl start --no-block etcd")
+    serves("etcd")
+    run(f"kelson-move from-etcd {DIRECTORIES}; rm '{DATA}'")
+    serves("kelson")
+    changes_nothing(f"to-etcd {DIRECTORIES} --data-dir /var/lib/store", f"etcd's data was in {DATA}")
+    run(f"kelson-move to-etcd {DIRECTORIES}; kelson-move start-etcd {DIRECTORIES}; rm -rf '{DATA}'/member.* /var/lib/wal/wal.*")
+    serves("etcd")
+
+
 def neither_server_starts_without_the_disk_of_the_data() -> None:
     run(f"""kelson-move to-etcd {DIRECTORIES}; kelson-move start-etcd {DIRECTORIES}; rm -rf '{DATA}'/member.* /var/lib/wal/wal.*""")
     serves("etcd")
@@ -220,6 +247,8 @@ def run_inside() -> None:
     create_machine()
     for test in (
         mistakes_are_refused_while_etcd_serves,
+        files_that_only_etcd_can_use_are_refused,
+        the_data_returns_to_a_path_that_is_no_link_any_more,
         an_abandoned_move_lets_etcd_start_again,
         settings_arrive_unchanged,
         mistakes_are_refused_while_kelson_serves,
