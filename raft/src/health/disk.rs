@@ -10,9 +10,8 @@ use kelson_storage::disk::DiskSpace;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::space::decision::Room;
-
 use crate::runtime::executor::Next;
+use crate::space::decision::Room;
 
 /// Time without progress after which the WAL is stalled, in election timeouts of at least 1 s.
 const WAL_STALL_TIMEOUTS: u32 = 2;
@@ -26,6 +25,9 @@ const FSYNC_SAMPLES: usize = 9;
 
 /// Median fsync latency from which a disk is slow. etcd recommends a p99 below 10 ms.
 pub(crate) const SLOW_FSYNC: Duration = Duration::from_millis(100);
+
+/// Time since the newest slow fsync after which a fast one shows that the disk is repaired.
+const REPAIRED_AFTER: Duration = Duration::from_secs(2);
 
 /// Age up to which an fsync, or a long step of the storage thread, says something about the next one. An idle member has none.
 const MEMORY: Duration = Duration::from_secs(10);
@@ -198,9 +200,11 @@ impl DiskMonitor {
             fsyncs.newest.pop_front();
         }
         fsyncs.newest.push_back((now, took));
-        // The median lags behind a repair. Two fast fsyncs in a row show one, and so does the first fsync after an idle time.
-        let mut last_two = fsyncs.newest.iter().rev().take(2);
-        let is_repaired = last_two.all(|(at, took)| *took < SLOW_FSYNC || now - *at > MEMORY);
+        // With few writes, the median lags far behind a repair.
+        let is_repaired = fsyncs
+            .newest
+            .iter()
+            .all(|(at, took)| *took < SLOW_FSYNC || now - *at > REPAIRED_AFTER);
         if is_repaired || fsyncs.median() < Some(SLOW_FSYNC) {
             fsyncs.slow_since = None;
         } else {

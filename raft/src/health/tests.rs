@@ -168,6 +168,19 @@ async fn one_long_fsync_does_not_make_a_disk_slow() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_disk_stays_slow_through_a_few_fast_fsyncs_but_not_through_a_repair() {
+    let disk = DiskMonitor::default();
+    for millis in [300, 300, 300, 300, 300, 300, 1, 1].repeat(4) {
+        advance(Duration::from_millis(millis)).await;
+        disk.synced(Duration::from_millis(millis));
+    }
+    assert!(disk.state(SECOND, Instant::now()).slow_for > 6 * SECOND);
+    advance(3 * SECOND).await;
+    disk.synced(Duration::from_millis(1));
+    assert_eq!(disk.state(SECOND, Instant::now()).slow_for, Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_winner_tells_the_others_why_it_was_elected() {
     let three = Members::new(3);
     for term in 1..=20 {
