@@ -196,6 +196,8 @@ impl Facts {
         // An election takes several fsyncs in a row. On slower disks it would stop writes for seconds, or time out.
         let fsync = Duration::from_micros(peer.wal_delay.max(peer.fsync.unwrap_or(0)));
         peer.priority() > self.own.priority()
+            // A leader without a link to the witness lets it fall behind, which prolongs the next failover.
+            && peer.reach >= self.own.reach
             && fsync < self.election_timeout / 2
             && !peer.cannot_send_entries
             && has_fit_disk(&self.own, peer)

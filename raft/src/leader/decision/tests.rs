@@ -178,6 +178,8 @@ fn the_healthy_voter_with_the_highest_priority_gets_the_leadership_in_one_move()
         ("ok, priority=1, priority=1 for=1000", Transfer(2, Priority)),
         ("priority=1, priority=1, witness", Stay),
         ("ok, priority=1 wrong-mtu, ok", Stay),
+        // The preferred member lacks only its link to the witness.
+        ("clients=2, priority=1 reach=2, witness reach=2 clients=1", Stay),
         ("witness, ok, down", Transfer(2, Priority)),
         ("ok, priority=1 slow=300 idle, ok", Stay),
         ("slow=300, priority=1 slow=300, slow=300", Transfer(2, Priority)),
