@@ -88,7 +88,9 @@ async fn root_gives_away_what_it_starts_or_restores_in_the_private_directory_of_
     members[0].stop().await;
     assert_eq!(find(scratch.path(), "m0 ! -user 12345").unwrap(), "");
     run(&kelson(), scratch.path(), "snapshot export s.db --data-dir m0").unwrap();
-    shell(scratch.path(), empty);
-    members[0].restore(&kelson(), "s.db").unwrap();
-    assert_eq!(find(scratch.path(), "m0 ! -user 12345").unwrap(), "");
+    for mode in [700, 755] {
+        shell(scratch.path(), &format!("{empty}; chmod {mode} m0"));
+        members[0].restore(&kelson(), "s.db").unwrap();
+        assert_eq!(find(scratch.path(), "m0 ! -user 12345").unwrap(), "", "{mode}");
+    }
 }

@@ -15,7 +15,7 @@ use crate::cli::output::CommandError;
 use crate::cli::progress;
 use crate::config::bootstrap::Bootstrap;
 use crate::config::{self, Config, Ending};
-use crate::data::owner::follow_member;
+use crate::data::owner::follow_restored_member;
 use crate::import::restore::Restore;
 
 #[rustfmt::skip]
@@ -69,7 +69,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let cluster = Bootstrap::new(&config.name, &config.cluster)?;
     let encoding = Encoding::new(arguments.is_set("compression")?, arguments.keys()?.clone());
     let replaces = arguments.is_set("replace")?;
-    follow_member(&config.data_dir);
+    follow_restored_member(&config.data_dir);
     let restore = Restore::claim(&config.data_dir, config.wal_dir.as_deref(), encoding, replaces)?;
     let Input {
         database: source,
