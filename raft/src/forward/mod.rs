@@ -333,8 +333,10 @@ impl Forwarder {
                     frame = frames.recv() => self.on_frame(watched, &session, leadership, frame.ok_or_else(ended)?)?,
                     _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
                     () = self.wake.notified() => {
-                        // Let everything that is ready to be sent share the frame.
-                        tokio::task::yield_now().await;
+                        // Let everything that is ready to be sent share the frame. A lone command saves the system call of a yield.
+                        if self.pending.lock().len() != 1 {
+                            tokio::task::yield_now().await;
+                        }
                     }
                     () = session.room(), if !session.has_room() => {}
                     _ = sweep.tick() => {
