@@ -459,7 +459,9 @@ impl Records for Shared {
         let mut sizes: Vec<_> = revisions.iter().map(in_memory).collect();
         let tables = Arc::clone(&state.tables);
         MutexGuard::unlock_fair(state);
-        tables.newest().fill_row_sizes(revisions, &mut sizes)?;
+        tables
+            .newest()
+            .fill_row_sizes(revisions, &mut sizes, tables.has_outgrown_cache())?;
         Ok(sizes)
     }
 

@@ -464,6 +464,11 @@ impl Tables {
         found.map_or_else(|| newest.row_in(revision, value), Ok)
     }
 
+    /// Whether the database is so much larger than redb's cache that a read of many rows finds few of their pages there.
+    pub(crate) fn has_outgrown_cache(&self) -> bool {
+        self.size().in_use / 2 > self.cache_bytes as u64
+    }
+
     /// Returns a commit that has a bulk reader, if a bulk read pays off for `rows` rows.
     fn bulk_for(&self, rows: usize) -> Option<Arc<ReadTxn>> {
         let rows = rows as u64;

@@ -134,9 +134,11 @@ impl ReadTxn {
         &self,
         revisions: &[Revision],
         sizes: &mut [Option<RowSize>],
+        bypasses_cache: bool,
     ) -> Result<(), Fault> {
         let mut places = Vec::from_iter((0..sizes.len()).filter(|place| sizes[*place].is_none()));
         if let Some(bulk) = &self.bulk
+            && bypasses_cache
             && places.len() >= super::ANNOUNCED_ROWS_MIN
         {
             places.sort_unstable_by_key(|place| revisions[*place]);

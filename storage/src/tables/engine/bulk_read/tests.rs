@@ -97,7 +97,7 @@ proptest! {
             prop_assert_eq!(rows, model.clone());
             let descending = Vec::from_iter(all.iter().rev().copied());
             let mut sizes = vec![None; all.len()];
-            tables.newest().fill_row_sizes(&descending, &mut sizes).unwrap();
+            tables.newest().fill_row_sizes(&descending, &mut sizes, true).unwrap();
             prop_assert_eq!(sizes, Vec::from_iter(descending.iter().map(|at| model.get(at).map(row::RowSize::of))));
             match tables.bulk_for(usize::MAX) {
                 Some(reader) => {
