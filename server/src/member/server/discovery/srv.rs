@@ -17,6 +17,9 @@ use crate::member::server::decision::RESOLVE_TIMEOUT;
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// Time for the repetition of a lookup that has failed in part. A name server that drops one query would make it as long as the first.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Returns the members of `domain`. It waits for this member's record, for as long as for its names to resolve.
 pub(super) async fn members(config: &Config, domain: &str, suffix: &str) -> Result<String, String> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
@@ -53,15 +56,27 @@ pub(crate) async fn look_up(
     Ok((urls, failures))
 }
 
-async fn attempt(config: &Config, domain: &str, suffix: &str) -> Result<String, String> {
-    let (urls, mut failures) = look_up("etcd-server", suffix, domain).await?;
+/// Calls `look_up`, and calls it again if only one of its queries has succeeded. The name server may have started between the two,
+/// and a partial list would found another cluster.
+async fn look_up_whole<F>(mut look_up: impl FnMut() -> F) -> Result<(BTreeSet<Url>, Vec<String>), String>
+where
+    F: Future<Output = Result<(Vec<Url>, Vec<String>), String>>,
+{
+    let (urls, mut failures) = look_up().await?;
     let mut urls = BTreeSet::from_iter(urls);
-    if !urls.is_empty() && !failures.is_empty() {
-        // The name server may have started between the two queries. A partial list would found another cluster.
+    if !urls.is_empty()
+        && !failures.is_empty()
+        && let Ok(repeated) = tokio::time::timeout(REPEAT_TIMEOUT, look_up()).await
+    {
         let further;
-        (further, failures) = look_up("etcd-server", suffix, domain).await?;
+        (further, failures) = repeated?;
         urls.extend(further);
     }
+    Ok((urls, failures))
+}
+
+async fn attempt(config: &Config, domain: &str, suffix: &str) -> Result<String, String> {
+    let (urls, mut failures) = look_up_whole(|| look_up("etcd-server", suffix, domain)).await?;
     let (name, own) = (config.name.clone(), config.cluster.advertise_peer_urls.clone());
     let members = spawn_blocking(move || label(&name, &own, &urls)).await;
     let Some(members) = members.map_err(|error| error.to_string())? else {
@@ -91,4 +106,30 @@ fn label(name: &str, own: &[Url], urls: &BTreeSet<Url>) -> Option<String> {
         .chain(others.iter().map(|url| format!("{url}={url}")))
         .collect();
     (!ours.is_empty()).then(|| entries.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_partial_lookup_is_completed_unless_the_name_server_hangs() {
+        let url = |text| vec![Url::parse(text).unwrap()];
+        for (delay_ms, expected) in [(10, (2, 0)), (10_000, (1, 1))] {
+            let mut answers = vec![
+                (url("https://a:2380"), vec![]),
+                (url("http://b:2380"), vec!["no answer".to_owned()]),
+            ];
+            let (urls, failures) = look_up_whole(|| {
+                let answer = answers.pop().unwrap();
+                async move {
+                    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                    Ok(answer)
+                }
+            })
+            .await
+            .unwrap();
+            assert_eq!((urls.len(), failures.len()), expected);
+        }
+    }
 }
