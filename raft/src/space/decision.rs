@@ -30,6 +30,10 @@ const READ_GRACE: Duration = Duration::from_secs(2);
 const INODES_MIN: u64 = 16;
 /// Segments that the log has besides the retained ones: the active one, two spares, and one that is partly purged.
 const WORKING_SEGMENTS: u64 = 4;
+/// Segments that remain of a log that has released all it can.
+const SMALLEST_LOG_SEGMENTS: u64 = WORKING_SEGMENTS + 2;
+/// Ratio of the largest size of a segment to the smallest.
+const SEGMENT_SHRINK_FACTOR: u64 = 64;
 
 /// Least time in which clients may write a quorum's free space, in seconds. A peer's report is up to a second old, and a write
 /// can take three times its size in the log and the database.
@@ -212,8 +216,13 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
         Some(log) => (0, log.free_bytes.saturating_add(facts.log_bytes / 2)),
         None => (0, u64::MAX),
     };
+    // The part of a volume that other programs have taken needs no reserve, so a small database keeps accepting puts there.
+    let own_share = DiskSpace::new(free, free.saturating_add(facts.used_bytes + shared_log));
+    let reserve = own_share
+        .reserve_bytes()
+        .clamp(volume.reserve_bytes() / 4, volume.reserve_bytes());
     // Paced writes approach this bound. It lies within the reserve, so that they are refused instead of slowing down for ever.
-    let writable = free.saturating_sub(facts.pending_bytes + volume.reserve_bytes() / 2);
+    let writable = free.saturating_sub(facts.pending_bytes + reserve / 2);
     decision.room.bytes = Some(writable.min(log_room));
 
     let without_log = free
@@ -225,14 +234,12 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
         .long_reads
         .is_some_and(|reads| keeps_too_much(reads.disk_bytes));
 
-    let (left, reserve) = (
-        without_log.saturating_add(facts.pinned_bytes),
-        volume.reserve_bytes(),
-    );
+    let left = without_log.saturating_add(facts.pinned_bytes);
+    let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
     decision.hurries = without_log < (facts.used_bytes / 2).max(2 * reserve);
     decision.room.pressure = if facts.is_rewriting {
         Pressure::None
-    } else if left < reserve {
+    } else if left < reserve + smallest_log {
         Pressure::Full
     } else if left < 2 * reserve {
         Pressure::Critical

@@ -61,10 +61,15 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         // Live data has filled the volume.
         ([150, 40, 50, 60, 1300], ""),
         ([80, 19, 0, 0, 1501], "puts"),
+        // The last segments of the log never become free.
+        ([99, 6, 0, 0, 1495], "puts"),
+        ([100, 6, 0, 0, 1494], ""),
         // Another program has filled the volume.
         ([120, 30, 20, 10, 20], ""),
         ([20, 10, 0, 3, 2], "log puts"),
-        ([120, 30, 0, 200, 20], "history"),
+        ([30, 6, 0, 3, 2], ""),
+        ([120, 30, 0, 200, 20], ""),
+        ([40, 10, 0, 200, 20], "history"),
     ] {
         assert_eq!(given_up(&member(sizes)), expected, "{sizes:?}");
     }
@@ -72,7 +77,7 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
 
 #[test]
 fn space_that_comes_back_or_is_unknown_costs_nothing() {
-    let full = || member([60, 10, 0, 600, 100]);
+    let full = || member([60, 10, 0, 1430, 100]);
     assert_eq!(given_up(&full()), "history puts");
     assert_eq!(
         given_up(&Facts {
@@ -158,7 +163,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         let facts = Facts {
             is_voter,
             other_voters: others,
-            ..member([own_free, 0, 0, 1200, 100])
+            ..member([own_free, 0, 0, 1450, 100])
         };
         assert_eq!(given_up(&facts), expected, "{facts:?}");
         assert_eq!(decide(&facts).cluster.write_bytes_per_second, rate, "{facts:?}");
