@@ -20,23 +20,43 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 /// Lowest rate, in bytes per second. Small writes, such as those of leader elections, then still pass.
 const RATE_MIN: u64 = 32 * 1024;
 
-/// One member's token bucket. Writes take their turns in the order of their arrival.
+/// Cost up to which a write may overtake the waiting ones, in bytes.
+const SMALL_BYTES_MAX: u64 = 4 * 1024;
+
+/// Divisor of the rate for the writes that overtake. The others pay for them, as for the writes through other members.
+const OVERTAKING_RATE_PART: u64 = 8;
+
+/// One member's token bucket. Writes take their turns in the order of their arrival, apart from a few small ones.
 #[derive(Default)]
-pub(super) struct WritePace(Mutex<Option<Bucket>>);
+pub(super) struct WritePace {
+    bucket: Mutex<Option<Bucket>>,
+    /// When the rate will have covered the writes that have overtaken.
+    overtaking_paid_until: parking_lot::Mutex<Option<Instant>>,
+}
 
 impl WritePace {
+    /// Returns whether a write of `cost` bytes may pass without taking its turn, and charges it if so.
+    fn try_overtake(&self, cost: u64, rate: u64, now: Instant) -> bool {
+        let mut paid_until = self.overtaking_paid_until.lock();
+        let start = paid_until.map_or(now, |until| until.max(now));
+        let passes = cost <= SMALL_BYTES_MAX && start < now + BURST;
+        if passes {
+            *paid_until = Some(start + time_for(cost, RATE_MIN.max(rate / OVERTAKING_RATE_PART)));
+        }
+        passes
+    }
+
     /// Waits until a write of `cost` bytes may proceed. It fails if the member's backlog of waiting requests is full.
     pub(super) async fn wait(&self, context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
+        if current_rate(context)?.is_none_or(|rate| self.try_overtake(cost, rate, Instant::now())) {
+            return Ok(());
+        }
         let turn = async {
-            let (mut bucket, reader) = (self.0.lock().await, context.reader());
-            let Some(rate) = context.node.write_bytes_per_second() else {
+            let mut bucket = self.bucket.lock().await;
+            let Some(rate) = current_rate(context)? else {
                 return Ok(());
             };
-            // Apply would refuse the write too, but only after it has taken space in the log.
-            if !reader.quota_alarms().is_empty() && context.node.space_decision().disks_are_full {
-                return Err(ClientError::NoSpace);
-            }
-            let (now, put_bytes) = (Instant::now(), reader.put_bytes());
+            let (now, put_bytes) = (Instant::now(), context.reader().put_bytes());
             let bucket = bucket.get_or_insert(Bucket {
                 paid_until: now,
                 put_bytes,
@@ -52,6 +72,23 @@ impl WritePace {
     }
 }
 
+/// Returns the bytes per second that writes must not exceed, if there is a limit. It fails while the disks are full.
+fn current_rate(context: &ServiceContext) -> Result<Option<u64>, ClientError> {
+    let rate = context.node.write_bytes_per_second();
+    // Apply would refuse the write too, but only after it has taken space in the log.
+    if rate.is_some()
+        && !context.reader().quota_alarms().is_empty()
+        && context.node.space_decision().disks_are_full
+    {
+        return Err(ClientError::NoSpace);
+    }
+    Ok(rate)
+}
+
+fn time_for(bytes: u64, rate: u64) -> Duration {
+    Duration::from_micros(bytes.saturating_mul(1_000_000) / rate)
+}
+
 struct Bucket {
     /// When the rate will have covered all bytes that were charged.
     paid_until: Instant,
@@ -65,12 +102,11 @@ impl Bucket {
     /// Charges a write of `cost` bytes and what the other members' clients have put meanwhile, at `rate` bytes per second.
     /// Returns how long the write must wait.
     fn charge(&mut self, cost: u64, put_bytes: u64, rate: u64, now: Instant) -> Duration {
-        let time_for = |bytes: u64| Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
         let applied = put_bytes.saturating_sub(std::mem::replace(&mut self.put_bytes, put_bytes));
         let of_others = applied.saturating_sub(self.prepaid_bytes);
         // A write that fails is never applied, so the credit is bounded.
         self.prepaid_bytes = self.prepaid_bytes.saturating_sub(applied).min(rate) + cost;
-        let paid_until = (self.paid_until + time_for(of_others)).max(now) + time_for(cost);
+        let paid_until = (self.paid_until + time_for(of_others, rate)).max(now) + time_for(cost, rate);
         self.paid_until = paid_until.min(now + BURST + WAIT_MAX);
         self.paid_until.saturating_duration_since(now + BURST)
     }
@@ -79,6 +115,21 @@ impl Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_small_writes_overtake_and_only_at_their_share_of_the_rate() {
+        let (pace, now) = (WritePace::default(), Instant::now());
+        assert!(!pace.try_overtake(SMALL_BYTES_MAX + 1, 800_000, now));
+        let passed = |at| {
+            (0..1000)
+                .take_while(|_| pace.try_overtake(1000, 800_000, at))
+                .count()
+        };
+        assert_eq!(
+            [0, 0, 100, 9000].map(|millis| passed(now + Duration::from_millis(millis))),
+            [50, 0, 10, 50]
+        );
+    }
 
     #[tokio::test(start_paused = true)]
     async fn writes_wait_only_above_the_rate_which_all_members_share() {
