@@ -231,10 +231,8 @@ impl SpaceKeeper {
                 done = None;
                 continue;
             }
-            let target = self
-                .store
-                .compacted()
-                .filter(|_| self.store.waiting_compaction().is_none());
+            let is_waiting = self.store.waiting_compaction().is_some();
+            let target = if is_waiting { None } else { self.store.compacted() };
             let work = Some((target, self.holds.count()));
             if work != done {
                 self.storage.free_pages();

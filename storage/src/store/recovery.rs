@@ -340,7 +340,7 @@ impl Checkpoint<'_> {
                 ));
             }
             let is_compacted = Some(revision.main) <= self.meta.compact_finished;
-            visit(key, record, row.previous.filter(|_| !is_compacted));
+            visit(key, record, if is_compacted { None } else { row.previous });
             if row.tombstone {
                 history.push_deletion(revision, row.previous);
             } else {

@@ -198,13 +198,12 @@ impl PrefixRule {
 
     /// Whether this rule is an exemption with a star that frees `key` from `limit`. A limit on a longer prefix than the exempt one stays.
     fn lifts(&self, limit: Limit<'_>, key: &[u8]) -> bool {
-        let Some(below) = self
-            .below_child
-            .as_ref()
-            .filter(|_| key.starts_with(&self.prefix))
-        else {
+        let Some(below) = &self.below_child else {
             return false;
         };
+        if !key.starts_with(&self.prefix) {
+            return false;
+        }
         let (child, _) = child_of(self.prefix.len(), key);
         key[child.len()..].starts_with(below) && limit.prefix.len() <= child.len() + below.len()
     }

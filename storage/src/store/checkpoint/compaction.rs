@@ -185,7 +185,11 @@ impl Compaction {
 
     /// As [`DeadRows::add`]. A sweep skips the superseded rows, which are gone.
     fn add(&mut self, revision: Revision, previous: Option<Revision>, is_deletion: bool) -> bool {
-        let previous = previous.filter(|_| self.swept_bytes.is_none());
+        let previous = if self.swept_bytes.is_some() {
+            None
+        } else {
+            previous
+        };
         self.gathered.add(self.target, revision, previous, is_deletion)
     }
 
