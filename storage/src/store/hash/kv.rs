@@ -404,7 +404,7 @@ mod tests {
             fixture.run(put("key", "value")).unwrap();
         }
         let reader = fixture.store.reader().clone();
-        let (expected, fixture) = (reader.hash_kv(0).unwrap(), Mutex::new(fixture));
+        let (expected, fixture) = (reader.hash_kv(0).unwrap(), parking_lot::Mutex::new(fixture));
         let compacts = || {
             let mut fixture = fixture.lock();
             fixture.run(put("key", "value")).unwrap();
