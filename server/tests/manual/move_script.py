@@ -205,6 +205,7 @@ def files_that_only_etcd_can_use_are_refused() -> None:
     for variable, flags, text in [
         ("", "--enable-log-rotation --log-outputs /run/logs/new.log", "cannot write to the log /run/logs/new.log"),
         ("ETCD_AUTH_ROOT_PASSWORD_FILE=/run/secret", "", "cannot read /run/secret"),
+        ("", "--log-outputs /run/log", "cannot write to the log /run/log"),
         # The user kelson need not be able to open a file that systemd passes as standard error.
         ("", "--log-outputs /dev/stderr", None),
     ]:
@@ -225,6 +226,12 @@ def the_data_returns_to_a_path_that_is_no_link_any_more() -> None:
     changes_nothing(f"to-etcd {DIRECTORIES} --data-dir /var/lib/store", f"etcd's data was in {DATA}")
     run(f"kelson-move to-etcd {DIRECTORIES}; kelson-move start-etcd {DIRECTORIES}; rm -rf '{DATA}'/member.* /var/lib/wal/wal.*")
     serves("etcd")
+
+
+def the_data_directory_is_found_in_each_form_of_a_configuration_file() -> None:
+    for line in ("data-dir: /a b  # SSD", "data-dir: /a b\r", "data-dir: '/a b' # SSD", '{"name": "m", "data-dir": "/a b", "x": 1}'):
+        Path("/run/etcd.yaml").write_text(f"# data-dir: /old\n{line}\n")
+        assert run("""eval "$(sed -n '/^data_dir_in/,/^}/p' /run/bin/kelson-move)"; data_dir_in /run/etcd.yaml""") == "/a b\n", line
 
 
 def neither_server_starts_without_the_disk_of_the_data() -> None:
@@ -249,6 +256,7 @@ def run_inside() -> None:
         mistakes_are_refused_while_etcd_serves,
         files_that_only_etcd_can_use_are_refused,
         the_data_returns_to_a_path_that_is_no_link_any_more,
+        the_data_directory_is_found_in_each_form_of_a_configuration_file,
         an_abandoned_move_lets_etcd_start_again,
         settings_arrive_unchanged,
         mistakes_are_refused_while_kelson_serves,
