@@ -466,7 +466,7 @@ impl Tables {
 
     /// Whether the database is so much larger than redb's cache that a read of many rows finds few of their pages there.
     pub(crate) fn has_outgrown_cache(&self) -> bool {
-        self.size().in_use / 2 > self.cache_bytes as u64
+        self.size().in_use / 4 > self.cache_bytes as u64
     }
 
     /// Returns a commit that has a bulk reader, if a bulk read pays off for `rows` rows.
