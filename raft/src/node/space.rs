@@ -89,6 +89,11 @@ impl Node {
         Some(self.inner.space.write_rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 
+    /// Returns the newest [`ClusterDecision::refuses_large_puts`].
+    pub fn refuses_large_puts(&self) -> bool {
+        self.inner.space.decision.borrow().cluster.refuses_large_puts
+    }
+
     /// Returns the newest measurements of the file systems of the database and of the log, in that order.
     pub fn volumes(&self) -> [Option<DiskSpace>; 2] {
         let facts = self.inner.space.facts.lock();

@@ -55,6 +55,8 @@ pub(crate) enum Pressure {
     Critical = 2,
     /// Less than the reserve is left.
     Full = 3,
+    /// Not even small writes fit. On a volume that other programs have filled, those may use a part of the reserve.
+    Exhausted = 4,
 }
 
 /// What a member reports to its peers about its space.
@@ -146,6 +148,8 @@ pub struct ClusterDecision {
     pub history_fills_disks: bool,
     /// Whether puts must be refused, because the disk of a voter that the quorum needs is full.
     pub disks_are_full: bool,
+    /// Whether all but small puts must be refused, because such a disk has less than its reserve.
+    pub refuses_large_puts: bool,
     /// The rate that writes must not exceed, so that the members can act before a disk is full.
     pub write_bytes_per_second: Option<u64>,
 }
@@ -216,11 +220,7 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
         Some(log) => (0, log.free_bytes.saturating_add(facts.log_bytes / 2)),
         None => (0, u64::MAX),
     };
-    // The part of a volume that other programs have taken needs no reserve, so a small database keeps accepting puts there.
-    let own_share = DiskSpace::new(free, free.saturating_add(facts.used_bytes + shared_log));
-    let reserve = own_share
-        .reserve_bytes()
-        .clamp(volume.reserve_bytes() / 4, volume.reserve_bytes());
+    let reserve = volume.reserve_bytes();
     // Paced writes approach this bound. It lies within the reserve, so that they are refused instead of slowing down for ever.
     let writable = free.saturating_sub(facts.pending_bytes + reserve / 2);
     decision.room.bytes = Some(writable.min(log_room));
@@ -236,9 +236,14 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
 
     let left = without_log.saturating_add(facts.pinned_bytes);
     let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
+    // A member that has little of its volume needs little to keep running. It can go on with small writes, which cannot overshoot.
+    let own_bytes = free.saturating_add(facts.used_bytes + shared_log);
+    let last_reserve = (own_bytes / 8).clamp(reserve / 4, reserve);
     decision.hurries = without_log < (facts.used_bytes / 2).max(2 * reserve);
     decision.room.pressure = if facts.is_rewriting {
         Pressure::None
+    } else if left < last_reserve + smallest_log {
+        Pressure::Exhausted
     } else if left < reserve + smallest_log {
         Pressure::Full
     } else if left < 2 * reserve {
@@ -273,9 +278,14 @@ fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     let is_worth_it = history >= free / 3 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
     // A few old revisions free nothing on a volume that something else has filled.
     let can_help = history > facts.data_volume.map_or(0, |volume| volume.reserve_bytes() / 32);
-    let (cluster, full) = (&mut decision.cluster, under(Pressure::Full));
-    cluster.disks_are_full = full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN);
-    cluster.history_fills_disks = can_help && ((is_short && is_worth_it) || cluster.disks_are_full);
+    let costs_quorum = |pressure| {
+        let full = under(pressure);
+        full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN)
+    };
+    let cluster = &mut decision.cluster;
+    cluster.disks_are_full = costs_quorum(Pressure::Exhausted);
+    cluster.refuses_large_puts = costs_quorum(Pressure::Full);
+    cluster.history_fills_disks = can_help && ((is_short && is_worth_it) || cluster.refuses_large_puts);
     cluster.write_bytes_per_second = (free < UNPACED_BYTES).then_some((free / FILL_SECONDS_MIN).max(1));
 }
 

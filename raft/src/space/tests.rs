@@ -37,6 +37,10 @@ fn given_up(facts: &Facts) -> String {
             "history",
         ),
         (decision.cluster.disks_are_full, "puts"),
+        (
+            decision.cluster.refuses_large_puts && !decision.cluster.disks_are_full,
+            "large-puts",
+        ),
     ];
     let names: Vec<_> = all
         .into_iter()
@@ -67,9 +71,8 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         // Another program has filled the volume.
         ([120, 30, 20, 10, 20], ""),
         ([20, 10, 0, 3, 2], "log puts"),
-        ([30, 6, 0, 3, 2], ""),
-        ([120, 30, 0, 200, 20], ""),
-        ([40, 10, 0, 200, 20], "history"),
+        ([30, 6, 0, 3, 2], "large-puts"),
+        ([120, 30, 0, 200, 20], "history"),
     ] {
         assert_eq!(given_up(&member(sizes)), expected, "{sizes:?}");
     }
@@ -77,7 +80,7 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
 
 #[test]
 fn space_that_comes_back_or_is_unknown_costs_nothing() {
-    let full = || member([60, 10, 0, 1430, 100]);
+    let full = || member([60, 10, 0, 600, 100]);
     assert_eq!(given_up(&full()), "history puts");
     assert_eq!(
         given_up(&Facts {
@@ -137,7 +140,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
     let (ample, short, full) = (
         room(Pressure::None, 1 << 40),
         room(Pressure::Short, 300),
-        room(Pressure::Full, 50),
+        room(Pressure::Exhausted, 50),
     );
     let (old_release, down) = (Some(Room::default()), None);
     for (own_free, is_voter, others, expected, rate) in [
@@ -154,7 +157,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         (
             1 << 40,
             true,
-            vec![room(Pressure::Full, 5 << 20), down],
+            vec![room(Pressure::Exhausted, 5 << 20), down],
             "",
             Some(1 << 20),
         ),
@@ -163,7 +166,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         let facts = Facts {
             is_voter,
             other_voters: others,
-            ..member([own_free, 0, 0, 1450, 100])
+            ..member([own_free, 0, 0, 1200, 100])
         };
         assert_eq!(given_up(&facts), expected, "{facts:?}");
         assert_eq!(decide(&facts).cluster.write_bytes_per_second, rate, "{facts:?}");

@@ -144,6 +144,33 @@ async fn a_member_starts_on_a_volume_without_a_free_byte_and_takes_writes() {
 }
 
 #[tokio::test]
+async fn small_puts_go_on_when_another_program_leaves_less_than_the_reserve() {
+    let Some(fixture) = Fixture::new().await else {
+        return skip(NEEDS);
+    };
+    let (client, mut filler) = (
+        fixture.member.client(),
+        File::create(fixture.path("filler")).unwrap(),
+    );
+    let put = async |bytes| client.put_request(put_leased("k", vec![1; bytes], 0)).await;
+    // The member releases its spare segments, and the other program takes those too.
+    eventually("a refusal of large puts", async || {
+        let space = rustix::fs::fstatvfs(&filler).unwrap();
+        let surplus = (space.f_bavail * space.f_frsize).saturating_sub(5 << 20);
+        // It takes half at a time, because the member may allocate a segment meanwhile.
+        io::copy(&mut io::repeat(1).take(surplus / 2), &mut filler).unwrap();
+        put(8192)
+            .await
+            .is_err_and(|error| error.code() == Code::ResourceExhausted)
+    })
+    .await;
+    fixture.member.logs("refusing large puts").await;
+    eventually("a small put", async || put(100).await.is_ok()).await;
+    filler.set_len(0).unwrap();
+    eventually("a large put", async || put(8192).await.is_ok()).await;
+}
+
+#[tokio::test]
 async fn the_log_and_the_doctor_warn_of_the_size_and_of_the_last_inodes() {
     let Some(fixture) = Fixture::new().await else {
         return skip(NEEDS);
