@@ -262,7 +262,7 @@ impl Tokens {
         let clocks = self.clocks.lock().report(now);
         TokenReport {
             clocks,
-            retired_keys: self.retired.lock().report(now.monotonic),
+            retired_keys: self.retired.lock().report(self.ttl, now.monotonic),
         }
     }
 

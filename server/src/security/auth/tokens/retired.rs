@@ -4,13 +4,15 @@
 //! away from that member, and log in again only after a unary call has failed. So the key ends one token TTL later.
 //!
 //! The log has no times. A member that replays a removal, or applies it late, learns from its peers how long ago it happened.
-//! Each member adds its own TTL, because the members' settings can differ.
+//! The members' TTLs can differ. A member that was serving uses its own, and any other accepts the key no longer than its peers do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use kelson_storage::auth::Secret;
+
+use crate::security::auth::now::millis;
 
 /// Most grace periods that are kept besides those of the store's retired keys. The store keeps 8 keys.
 const OTHER_KEYS_MAX: usize = 16;
@@ -23,13 +25,17 @@ pub(in crate::security::auth) struct GraceReport {
     /// The time since the key was retired.
     #[prost(uint64, tag = "2")]
     age_ms: u64,
+    /// The whole length of the grace period on the reporting member.
+    #[prost(uint64, tag = "3")]
+    length_ms: u64,
 }
 
 struct Grace {
     /// The earliest start that any member has seen, in microseconds of monotonic time. It can precede that time's origin.
     start: i128,
-    /// Whether some member was serving when it applied the removal. If not, `start` is only an upper bound, and the key is refused.
-    is_dated: bool,
+    /// The length that the period must not exceed, apart from the TTL. It is unlimited if this member was serving when it applied the
+    /// removal, and otherwise the longest that a peer has reported. Without either it is `None`, and the key is refused.
+    length_max: Option<Duration>,
 }
 
 /// The grace periods of retired keys, by the keys' fingerprints.
@@ -46,9 +52,9 @@ impl RetiredKeys {
     /// The keys of the first call come from the replay of the log, so only a peer can tell when they were retired.
     pub(super) fn observe(&mut self, retired: &[Secret], now: Duration) {
         let keys: Vec<_> = retired.iter().map(fingerprint).collect();
-        let (start, is_dated) = (micros(now), self.observed.is_some());
         for key in &keys {
-            self.periods.entry(*key).or_insert(Grace { start, is_dated });
+            let is_new = self.observed.as_ref().is_some_and(|known| !known.contains(key));
+            self.record(*key, micros(now), is_new.then_some(Duration::MAX));
         }
         self.observed = Some(keys);
         self.prune();
@@ -63,41 +69,41 @@ impl RetiredKeys {
         now: Duration,
     ) -> Vec<&'k Secret> {
         let is_accepted = |key: &&Secret| match self.periods.get(&fingerprint(key)) {
-            Some(grace) => grace.is_dated && micros(now) < grace.start + micros(ttl),
+            Some(grace) => grace
+                .length_max
+                .is_some_and(|length| micros(now) < grace.start + micros(length.min(ttl))),
             None => self.observed.is_some(),
         };
         retired.iter().filter(is_accepted).collect()
     }
 
     /// Returns the grace periods whose start is known, for a peer.
-    pub(super) fn report(&self, now: Duration) -> Vec<GraceReport> {
-        let dated = self.periods.iter().filter(|(_, grace)| grace.is_dated);
-        dated
-            .map(|(key, grace)| GraceReport {
+    pub(super) fn report(&self, ttl: Duration, now: Duration) -> Vec<GraceReport> {
+        let report = |(key, grace): (&u64, &Grace)| {
+            Some(GraceReport {
                 fingerprint: *key,
                 // Rounded down, or every exchange would shorten the period.
                 age_ms: u64::try_from((micros(now) - grace.start).max(0) / 1000).unwrap_or(u64::MAX),
+                length_ms: millis(grace.length_max?.min(ttl)),
             })
-            .collect()
+        };
+        self.periods.iter().filter_map(report).collect()
     }
 
-    /// Takes the grace periods of a peer. The earlier start counts.
+    /// Takes the grace periods of a peer.
     pub(super) fn merge(&mut self, reports: &[GraceReport], now: Duration) {
         for report in reports.iter().take(2 * OTHER_KEYS_MAX) {
-            let reported = micros(now) - micros(Duration::from_millis(report.age_ms));
-            let start = self
-                .periods
-                .get(&report.fingerprint)
-                .map_or(reported, |known| known.start.min(reported));
-            self.periods.insert(
-                report.fingerprint,
-                Grace {
-                    start,
-                    is_dated: true,
-                },
-            );
+            let [age, length] = [report.age_ms, report.length_ms].map(Duration::from_millis);
+            self.record(report.fingerprint, micros(now) - micros(age), Some(length));
         }
         self.prune();
+    }
+
+    /// Adds to what is known of the period of `key`. The earlier start and the longer length count.
+    fn record(&mut self, key: u64, start: i128, length_max: Option<Duration>) {
+        let grace = self.periods.entry(key).or_insert(Grace { start, length_max });
+        grace.start = grace.start.min(start);
+        grace.length_max = grace.length_max.max(length_max);
     }
 
     /// Of the keys that the store does not list, keeps those whose periods end last.
@@ -146,9 +152,9 @@ mod tests {
         let mut joined = RetiredKeys::default();
         joined.observe(&keys, at(200));
         joined.observe(&keys, at(201));
-        assert!(joined.accepted(&keys, TTL, at(201)).is_empty() && joined.report(at(201)).is_empty());
+        assert!(joined.accepted(&keys, TTL, at(201)).is_empty() && joined.report(TTL, at(201)).is_empty());
         for mut member in [joined, serving(&keys, 200), serving(&[], 0)] {
-            member.merge(&serving(&keys, 0).report(at(201)), at(201));
+            member.merge(&serving(&keys, 0).report(TTL, at(201)), at(201));
             assert_eq!(member.accepted(&keys, TTL, at(299)).len(), 1);
             assert!(member.accepted(&keys, TTL, at(301)).is_empty());
         }
@@ -159,9 +165,9 @@ mod tests {
         let keys = [Secret::new(b"key")];
         let (mut voter, mut joined) = (serving(&keys, 1000), RetiredKeys::default());
         joined.observe(&keys, at(1));
-        joined.merge(&voter.report(at(1100)), at(1));
+        joined.merge(&voter.report(TTL, at(1100)), at(1));
         assert!(joined.accepted(&keys, at(5), at(1)).is_empty());
-        voter.merge(&joined.report(at(11)), at(1110));
+        voter.merge(&joined.report(at(5), at(11)), at(1110));
         assert_eq!(
             [1299, 1300].map(|second| voter.accepted(&keys, TTL, at(second)).len()),
             [1, 0]
@@ -174,7 +180,7 @@ mod tests {
         let mut member = serving(&keys, 0);
         for number in 0..200 {
             let late = serving(&[keys[0].clone(), Secret::new(&[number])], 600);
-            member.merge(&late.report(at(600)), at(600));
+            member.merge(&late.report(TTL, at(600)), at(600));
             assert!(member.accepted(&keys, TTL, at(600)).is_empty());
         }
         assert_eq!(member.periods.len(), OTHER_KEYS_MAX + 1);
