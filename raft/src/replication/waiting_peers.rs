@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use crate::type_config::{Entry, LogId, TypeConfig};
 
-/// Time after an append until which a commit notification waits for the next one. It waits only if the last two appends were at most this
-/// far apart, which takes about 300 writes per second.
+/// Longest time after an append in which a commit notification waits for the next append. A notification waits only if the last
+/// two appends were at most this far apart, which takes about 300 writes per second.
 pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(3);
 
 /// An optional field of an `AppendReply`, encoded behind it in the same frame. Releases before 0.6.0 neither send nor read it.

@@ -236,7 +236,8 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
 
     let left = without_log.saturating_add(facts.pinned_bytes);
     let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
-    // A member that has little of its volume needs little to keep running. It can go on with small writes, which cannot overshoot.
+    // If other programs have taken most of the volume, the database is small and needs less than the reserve to keep running.
+    // Small writes may use the difference. Large writes could fill the disk between two measurements.
     let own_bytes = free.saturating_add(facts.used_bytes + shared_log);
     let last_reserve = (own_bytes / 8).clamp(reserve / 4, reserve);
     decision.hurries = without_log < (facts.used_bytes / 2).max(2 * reserve);

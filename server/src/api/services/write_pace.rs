@@ -23,7 +23,7 @@ const RATE_MIN: u64 = 32 * 1024;
 /// Cost up to which a write may overtake the waiting ones and use a part of the disks' reserve, in bytes.
 const SMALL_BYTES_MAX: u64 = 4 * 1024;
 
-/// Divisor of the rate for the writes that overtake. The others pay for them, as for the writes through other members.
+/// Divisor of the rate for the writes that overtake. The token bucket counts their bytes once they are applied.
 const OVERTAKING_RATE_PART: u64 = 8;
 
 /// One member's token bucket. Writes take their turns in the order of their arrival, apart from a few small ones.

@@ -17,7 +17,8 @@ use crate::member::server::decision::RESOLVE_TIMEOUT;
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Time for the repetition of a lookup that has failed in part. A name server that drops one query would make it as long as the first.
+/// Time limit for repeating a lookup of which one query has failed. Without the limit, a name server that drops that query would
+/// double the time of the first start.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the members of `domain`. It waits for this member's record, for as long as for its names to resolve.
