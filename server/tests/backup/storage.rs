@@ -42,11 +42,14 @@ fn run_block(script: &str, member: &Member) -> String {
 /// Returns the files of `member` that contain the planted key or value.
 fn leaks(member: &Member) -> Vec<String> {
     let mut grep = command_in(Path::new("grep"), &member.scratch);
-    let found = grep
-        .args(["-rlF", "-e", KEY, "-e", VALUE])
+    grep.args(["-rlF", "-e", KEY, "-e", VALUE])
         .arg(&member.data_dir)
-        .output()
-        .expect("grep");
+        .env("LC_ALL", "C");
+    // A running member renames its spare segments. A search that has missed a file for that reason proves nothing.
+    let found = (0..20)
+        .map(|_| grep.output().expect("grep"))
+        .find(|found| !String::from_utf8_lossy(&found.stderr).contains("No such file"))
+        .expect("a search during which no file is renamed");
     assert!(matches!(found.status.code(), Some(0 | 1)), "{found:?}");
     String::from_utf8_lossy(&found.stdout)
         .lines()
