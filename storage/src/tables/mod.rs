@@ -428,8 +428,9 @@ impl Tables {
         let (newest, mut is_missing) = (self.newest(), vec![true; revisions.len()]);
         let file = &newest.engine.file;
         // Unlike redb, the bulk reader can give up on an uncached page, and can read many such pages concurrently.
-        let avoids_waits =
-            file.must_not_wait() || (file.can_read_cached && revisions.len() >= ANNOUNCED_ROWS_MIN);
+        // In a small database, redb's cache saves more than that.
+        let avoids_waits = file.must_not_wait()
+            || (file.can_read_cached && revisions.len() >= ANNOUNCED_ROWS_MIN && self.has_outgrown_cache());
         if let Some(bulk) = self
             .bulk_for(revisions.len())
             .as_ref()
