@@ -227,3 +227,13 @@ async fn unplanned_changes_of_the_leader_count_for_ten_minutes() {
     advance(600 * SECOND).await;
     assert_eq!((elections.recent_changes(), elections.is_chosen()), (0, false));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_counts_towards_the_space_of_a_quorum_while_the_leader_reaches_it() {
+    let three = Members::new(3);
+    let counted = |leader| three.0[0].rooms_of_voters(leader, &[]).1.iter().flatten().count();
+    three.run(5, without(&[(1, 3)])).await;
+    assert_eq!([Some(2), Some(1), None].map(counted), [2, 1, 1]);
+    three.run(5, without(&[(1, 3), (2, 3)])).await;
+    assert_eq!(counted(Some(2)), 1);
+}

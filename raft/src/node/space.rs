@@ -8,6 +8,7 @@ use std::time::Duration;
 use kelson_storage::disk::{Disk, DiskSpace};
 use kelson_storage::store::{StoreReader, WaitingCompaction};
 use kelson_storage::tables::FileUsage;
+use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -165,7 +166,8 @@ impl SpaceKeeper {
             .unwrap_or_default();
         let (usage, data) = (self.store.tables().file_usage(), self.state.data(&self.store));
         let checkpoint = self.storage.durable().borrow().map_or(0, |at| at.index);
-        let (is_voter, other_voters) = self.health.rooms_of_voters(&behind_the_log(&self.raft));
+        let leader = self.raft.server_metrics().borrow_watched().current_leader;
+        let (is_voter, other_voters) = self.health.rooms_of_voters(leader, &behind_the_log(&self.raft));
         Facts {
             data_volume,
             log_volume,
