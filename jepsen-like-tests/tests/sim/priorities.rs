@@ -385,6 +385,22 @@ fn a_flapping_link_to_the_witness_moves_nothing() {
 }
 
 #[test]
+fn a_leader_chosen_during_a_cut_to_the_witness_stays_and_survives_the_preferred_site() {
+    run(3, async |cluster, sites| {
+        cluster.network().cut(sites.preferred, sites.witness);
+        cluster.network().cut(sites.witness, sites.preferred);
+        while_writing(cluster, sites.second, sleep(10 * SECOND)).await;
+        cluster.move_leader(sites.preferred, sites.second).await.unwrap();
+        let term = cluster.status(sites.second).term;
+        // Longer than the ten minutes for which `move-leader` overrides the priorities.
+        sleep(660 * SECOND).await;
+        cluster.kill(sites.preferred);
+        assert!(while_writing(cluster, sites.second, sleep(5 * SECOND)).await < SECOND);
+        assert_eq!(cluster.status(sites.second).term, term);
+    });
+}
+
+#[test]
 fn a_flapping_link_between_the_sites_moves_the_leadership_away_and_back_only_once() {
     run(3, async |cluster, sites| {
         assert_eq!(flap(cluster, sites.preferred, sites.second).await, 2);

@@ -228,6 +228,19 @@ def the_data_returns_to_a_path_that_is_no_link_any_more() -> None:
     serves("etcd")
 
 
+def a_wal_flag_that_names_the_usual_place_moves_with_the_member() -> None:
+    run(f"""systemctl stop etcd; cp /etc/etcd.env /etc/etcd.flags /run; mv /var/lib/wal '{DATA}/member/wal'
+        sed -i s,ETCD_WAL_DIR=var/lib/wal,, /etc/etcd.env; printf %s " --wal-dir '{DATA}/member/wal'" >> /etc/etcd.flags
+        systemctl start --no-block etcd""")
+    serves("etcd")
+    run(f"kelson-move from-etcd --data-dir '{DATA}'")
+    serves("kelson")
+    run(f"kelson-move to-etcd --data-dir '{DATA}'; kelson-move start-etcd --data-dir '{DATA}'; rm -rf '{DATA}'/member.*")
+    serves("etcd")
+    run(f"systemctl stop etcd; cp /run/etcd.env /run/etcd.flags /etc; mv '{DATA}/member/wal' /var/lib; systemctl start --no-block etcd")
+    serves("etcd")
+
+
 def the_data_directory_is_found_in_each_form_of_a_configuration_file() -> None:
     for line in ("data-dir: /a b  # SSD", "data-dir: /a b\r", "data-dir: '/a b' # SSD", '{"name": "m", "data-dir": "/a b", "x": 1}'):
         Path("/run/etcd.yaml").write_text(f"# data-dir: /old\n{line}\n")
@@ -256,6 +269,7 @@ def run_inside() -> None:
         mistakes_are_refused_while_etcd_serves,
         files_that_only_etcd_can_use_are_refused,
         the_data_returns_to_a_path_that_is_no_link_any_more,
+        a_wal_flag_that_names_the_usual_place_moves_with_the_member,
         the_data_directory_is_found_in_each_form_of_a_configuration_file,
         an_abandoned_move_lets_etcd_start_again,
         settings_arrive_unchanged,
