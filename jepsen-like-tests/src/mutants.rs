@@ -453,7 +453,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "no-step-down",
         "a leader without a quorum does not step down",
-        tests("jepsen", "availability::a_partial_partition"),
+        tests("jepsen", "links::a_leader_that_hears_no_quorum"),
         240,
     ),
     by(

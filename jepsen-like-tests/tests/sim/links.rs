@@ -220,3 +220,19 @@ fn a_member_whose_mtu_is_still_wrong_does_not_succeed_its_successor() {
         },
     );
 }
+
+/// The only quorum includes the one follower that hears the leader, and that follower grants no vote while heartbeats arrive.
+/// Its responses are lost, so the leader cannot choose it as a successor either.
+#[test]
+fn a_leader_that_hears_no_quorum_steps_down_and_frees_its_follower() {
+    Script::run(async |cluster| {
+        let old = cluster.leader().await;
+        let (held, apart) = (old % 3 + 1, (old + 1) % 3 + 1);
+        for (from, to) in [(held, old), (apart, old), (old, apart)] {
+            cluster.network().cut(from, to);
+        }
+        sleep(Duration::from_secs(8)).await;
+        assert!(!cluster.status(old).is_leader());
+        cluster.put(held, "value").await;
+    });
+}
