@@ -272,3 +272,19 @@ fn damage_is_found() {
     let asked = reader.look_up_in_bulk(&revisions(9), |_, _| {});
     assert!(matches!(asked, Err(Fault::Damaged { .. })), "{asked:?}");
 }
+
+/// The file's content is gone for the second lookup, so only redb's cache can serve it.
+#[test]
+fn a_short_lookup_in_a_small_database_reads_no_cached_page_again() {
+    let (directory, tables) = scratch();
+    let model = Model::from_iter((2..402).map(|main| (Revision::new(main, 0), row(main, 200))));
+    write(&tables, &model, Vec::new(), true);
+    let wanted = Vec::from_iter(model.keys().copied().step_by(20));
+    tables.look_up(&wanted, |_, _| ()).unwrap();
+
+    std::fs::write(directory.path().join("db"), b"").unwrap();
+    let mut rows = Model::new();
+    let found = |place: usize, row| drop(rows.insert(wanted[place], row));
+    tables.look_up(&wanted, found).unwrap();
+    assert_eq!(rows, Model::from_iter(model.into_iter().step_by(20)));
+}
