@@ -101,6 +101,20 @@ pub(crate) struct Report {
     /// The bytes that it can still write. Releases before 0.6.0 send none.
     #[prost(uint64, optional, tag = "31")]
     pub(crate) room_bytes: Option<u64>,
+    /// The voters that it reaches and that are short of space. A follower that is cut off from one of them learns of it from the leader.
+    #[prost(message, repeated, tag = "32")]
+    pub(crate) short_voters: Vec<ShortVoter>,
+}
+
+/// What a voter has reported to the sender about its space.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct ShortVoter {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(enumeration = "Pressure", tag = "2")]
+    pub(crate) pressure: i32,
+    #[prost(uint64, tag = "3")]
+    pub(crate) room_bytes: u64,
 }
 
 impl Report {
@@ -143,6 +157,8 @@ impl Report {
             list.truncate(MEMBERS_MAX);
             list.shrink_to_fit();
         }
+        self.short_voters.truncate(MEMBERS_MAX);
+        self.short_voters.shrink_to_fit();
         self
     }
 
