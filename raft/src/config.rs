@@ -84,7 +84,7 @@ pub struct NodeConfig {
     pub unsafe_no_fsync: bool,
 }
 
-#[doc(hidden)]
+/// The name of [`NodeOptions`] up to release 0.5.0.
 pub use self::NodeOptions as MembershipOptions;
 
 /// The settings of a node that have defaults, such as how it enters its cluster and its priority as a leader.
