@@ -28,7 +28,7 @@ pub enum Detector {
     NotPlanted(&'static str),
 }
 
-#[doc(hidden)]
+/// The name of [`Detector`] up to release 0.5.0.
 pub use self::Detector as Hunt;
 
 /// A selection of tests from one test binary.
