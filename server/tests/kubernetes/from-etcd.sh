@@ -94,6 +94,16 @@ leave_with_the_newest() {
     leave_all "$SCRATCH/newest.db"
 }
 
+compact_revision() { member_metric b etcd_debugging_mvcc_compact_revision; }
+has_compacted_since() { [ "$(compact_revision)" != "$1" ]; }
+
+# The apiserver compacts every 10 s, up to the revision at its previous compaction. An idle watch passes that revision only with its next
+# progress notification, up to 5.5 s later. After an outage that begins in between, the compaction can overtake the watch on any store.
+wait_for_idle_watches() {
+  check_soon 60 "the apiserver compacts" has_compacted_since "$(compact_revision)"
+  sleep 6
+}
+
 never_relisted() { ! grep -E 'Terminating all watchers|unexpected ListAndWatch error' "$ARTIFACTS/kube-apiserver.log"; }
 
 read -r -a ports <<< "$(free_ports 10)"
@@ -133,6 +143,7 @@ check_soon 60 "three Kelson members are healthy" all_healthy
 check "each has adopted etcd's directory" all_print member "adopted etcd's data"
 [ "${SHADOW:-}" = no ] || check "each has taken its shadow's copy" all_print member "took over the shadow's copy"
 check_soon 180 "200 more objects are created on Kelson" has_acknowledged $((on_etcd + 200))
+wait_for_idle_watches
 
 # One member falls behind, and the others stop together. A member that is left without a leader cancels its watches, and
 # the apiserver lists again if that recurs 30 to 60 s after the first time.
@@ -147,6 +158,7 @@ check "each leaves again with an export of the newest" leave_with_the_newest
 check "all have one cluster id" has_one_cluster_id
 for name in "${MEMBERS[@]}"; do KELSON=$ETCD start_member "$name"; done
 check_soon 180 "200 more objects are created on etcd" has_acknowledged $((on_kelson + 200))
+wait_for_idle_watches
 
 for name in "${MEMBERS[@]}"; do kill_member "$name"; done
 on_etcd_again=$(acknowledged)
