@@ -65,11 +65,6 @@ impl Leaf {
         self.metas[self.place(at)].into()
     }
 
-    /// Whether the key at `at` was the last to be inserted. After a removal or a split, the result is only a guess.
-    pub(super) fn is_newest(&self, at: usize) -> bool {
-        self.place(at) + 1 == self.len()
-    }
-
     /// Asks for the memory that says where the keys' records are.
     pub(crate) fn prefetch_places(&self) {
         prefetch(&self.places);

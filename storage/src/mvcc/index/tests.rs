@@ -447,6 +447,19 @@ fn keys_in_order_fill_their_leaves_whichever_way_they_come() {
 }
 
 #[test]
+fn short_sequences_of_keys_leave_their_leaves_two_thirds_full() {
+    for length in [5, 20, 40, 70] {
+        let mut random = crate::testing::Random::new(length);
+        let starts = (0..20_000 / length).map(|_| random.below(1 << 30) * 100);
+        let (index, model) = filled(starts.flat_map(|start| start..start + length));
+        let mut leaves = Vec::new();
+        check_node(&index.view().node, None, None, 0, &mut leaves);
+        let percent = 100 * model.len() / (leaves.len() * LEAF_KEYS_MAX);
+        assert!(percent >= 66, "{percent}% with sequences of {length} keys");
+    }
+}
+
+#[test]
 fn descending_keys_in_a_gap_do_not_get_a_leaf_each() {
     let mut index = filled(0..64).0;
     index.insert(b"/zoo", meta(1, true));

@@ -46,6 +46,9 @@ pub(super) fn insert(node: &mut Arc<Node>, way: &[u8], key: &[u8], meta: KeyMeta
                 Some(split) => {
                     child.sum = child.node.sum();
                     inserted.split = inner.insert_right_of(at, split);
+                    if !inserted.placed && inserted.split.is_none() {
+                        join_other_half(inner, at, key);
+                    }
                 }
             }
             inserted
@@ -86,10 +89,11 @@ fn insert_into_leaf(leaf: &mut Leaf, key: &[u8], meta: KeyMeta) -> Inserted {
     } else {
         // A large key gets a leaf of its own, so that its neighbours can be copied without it.
         let large = key.len() > TEXT_BYTES_MAX / 2;
-        // Ascending keys in front of another prefix would leave every leaf half empty, so they split that prefix off.
-        let ascends = leaf.is_newest(at - 1) && at > count / 2;
-        let middle = if large || ascends {
+        let middle = if large {
             at
+        } else if count == LEAF_KEYS_MAX {
+            // Two exact halves fit into one leaf, which `join_other_half` relies on.
+            count / 2
         } else {
             leaf.keys.middle_by_bytes(1)
         };
@@ -97,6 +101,27 @@ fn insert_into_leaf(leaf: &mut Leaf, key: &[u8], meta: KeyMeta) -> Inserted {
         inserted.placed = false;
     }
     inserted
+}
+
+/// After child `at` was split to make room for `key`, joins the half that does not get the key with its other neighbour. It does
+/// nothing unless the two are leaves and fit into one.
+///
+/// Keys that arrive in order in the middle of the key space would otherwise leave half-empty leaves behind them. An uneven split
+/// also prevents that, but it leaves nearly empty leaves wherever such a sequence is short.
+fn join_other_half(parent: &mut Inner, at: usize, key: &[u8]) {
+    let left = if parent.child_of(key) == at {
+        Some(at + 1)
+    } else {
+        at.checked_sub(1)
+    };
+    if let Some(left) = left
+        && let [one, next, ..] = &parent.children[left..]
+        && let (Node::Leaf(one), Node::Leaf(next)) = (&*one.node, &*next.node)
+        && one.len() + next.len() <= LEAF_KEYS_MAX
+        && one.keys.text_len_joined(&next.keys) <= TEXT_BYTES_MAX
+    {
+        join(parent, left);
+    }
 }
 
 fn split_leaf(leaf: &mut Leaf, at: usize) -> Split {
