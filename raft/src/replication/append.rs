@@ -49,14 +49,8 @@ impl PeerClient {
             return Ok(acknowledge_all(futures::stream::iter([first]).chain(input)));
         }
         let session = session?;
-        self.settle(&session, &first).await?;
-        // The responses that an earlier stream has left may cover these entries, which openraft does not know.
-        let matching = self.network.acknowledged.matching(self.target, &first.vote);
-        if let Some(last) = first.entries.last()
-            && first.prev_log_id < matching
-        {
-            // The response must lie within the request, as openraft asserts.
-            let result = Ok(Some(last.log_id()).min(matching));
+        if let Some(matching) = self.settle(&session, &first).await? {
+            let result = Ok(Some(matching));
             return Ok(Box::pin(futures::stream::iter([Ok(result)])));
         }
         let mut message = append_message(&self.network.vote_state, &first);
@@ -89,12 +83,25 @@ impl PeerClient {
     }
 
     /// Waits for the responses that an earlier stream has left, and for room on the connection. `first` opens the new stream.
+    ///
+    /// Returns early with the newest entry of `first` that those responses cover. On a slow link the others take minutes, and a
+    /// follower that does not seem to advance loses the log that it needs.
     async fn settle(
         &mut self,
         session: &Session,
         first: &AppendEntriesRequest<TypeConfig>,
-    ) -> io::Result<()> {
-        while !self.in_flight.is_empty() {
+    ) -> io::Result<Option<LogId>> {
+        loop {
+            let matching = self.network.acknowledged.matching(self.target, &first.vote);
+            if let Some(last) = first.entries.last()
+                && first.prev_log_id < matching
+            {
+                // The response must lie within the request, as openraft asserts.
+                return Ok(Some(last.log_id()).min(matching));
+            }
+            if self.in_flight.is_empty() {
+                break;
+            }
             self.spare_log(first.prev_log_id)?;
             match self.response().await {
                 // A conflict among these proves no loss, because a snapshot can have overtaken it.
@@ -113,7 +120,8 @@ impl PeerClient {
         }
         timeout(STREAM_STALL_MAX, session.room())
             .await
-            .map_err(|_| stalled())
+            .map_err(|_| stalled())?;
+        Ok(None)
     }
 
     /// Fails if a stream that continues behind `position` holds back an overdue purge. That ends the stream, and the peer then
