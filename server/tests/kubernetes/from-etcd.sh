@@ -95,7 +95,11 @@ leave_with_the_newest() {
 }
 
 compact_revision() { member_metric b etcd_debugging_mvcc_compact_revision; }
-has_compacted_since() { [ "$(compact_revision)" != "$1" ]; }
+has_compacted_since() {
+  local revision
+  revision=$(compact_revision)
+  [ -n "$1" ] && [ -n "$revision" ] && [ "$revision" != "$1" ]
+}
 
 # The apiserver compacts every 10 s, up to the revision at its previous compaction. An idle watch passes that revision only with its next
 # progress notification, up to 5.5 s later. After an outage that begins in between, the compaction can overtake the watch on any store.
@@ -133,6 +137,7 @@ if [ "${SHADOW:-}" != no ]; then
   check_soon 120 "three shadows are equal to etcd after a compaction" all_print shadow "equal to etcd; "
   check "they stop without a difference" stop_shadows
 fi
+wait_for_idle_watches
 
 for name in "${MEMBERS[@]}"; do
   if [ "${STOP:-}" = kill ]; then kill_member "$name"; else stop_member "$name"; fi
