@@ -116,6 +116,8 @@ pub struct Report {
     pub failed_lists: usize,
     /// The snapshots for peers that began and failed.
     pub failed_snapshots: u64,
+    /// The snapshots that the running members have installed by the end of the run.
+    pub installed_snapshots: u64,
     /// Whether any history was discarded during the load.
     pub has_compacted: bool,
     /// The number of times that a member stopped or was killed.
@@ -231,7 +233,13 @@ async fn simulate(cluster: &Cluster, setup: &Setup, report: &mut Report) -> Resu
             .map(|(_, peer)| peer.snapshot_receive_failures.get())
             .sum::<u64>();
     }
-    recover(cluster, setup, &mut random).await
+    recover(cluster, setup, &mut random).await?;
+    let nodes = cluster.members().filter_map(|member| cluster.node(member));
+    let peers = nodes.flat_map(|node| node.peer_metrics());
+    report.installed_snapshots = peers
+        .map(|(_, peer)| peer.snapshots_received.cumulative().1)
+        .sum();
+    Ok(())
 }
 
 /// Ends the faults and compacts. Each member that the checker covers must then accept a write, which it has to apply.

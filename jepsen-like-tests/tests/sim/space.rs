@@ -96,6 +96,41 @@ fn history_goes_for_one_small_disk_while_another_voter_needs_a_snapshot() {
     assert_eq!(report.deaths, 1, "only the slow follower was restarted");
 }
 
+/// Runs the conditions of `seed`, which has a slow follower, and requires that no member stops.
+fn assert_all_keep_running(seed: u64, disk_mib: [u64; 3]) {
+    assert_eq!(
+        Setup::draw(seed).disk_mib,
+        disk_mib,
+        "the seed draws other conditions"
+    );
+    let report = run(disk_mib, |setup| *setup = Setup::draw(seed));
+    assert_eq!(report.deaths, 1, "only the slow follower was restarted");
+}
+
+#[test]
+fn history_goes_for_one_small_disk_while_another_voter_is_far_behind() {
+    assert_all_keep_running(14_297_295, [AMPLE_MIB, 24, 13]);
+}
+
+#[test]
+fn a_follower_catches_up_from_more_log_than_its_disk_holds() {
+    assert_all_keep_running(14_476_332, [AMPLE_MIB, 13, AMPLE_MIB]);
+}
+
+#[test]
+fn a_follower_replays_the_history_that_nearly_filled_a_disk_of_its_size() {
+    assert_all_keep_running(1211, [AMPLE_MIB, 16, 16]);
+}
+
+#[test]
+fn one_snapshot_is_enough_on_a_link_that_is_barely_faster_than_the_writes() {
+    let report = run([AMPLE_MIB; 3], |setup| {
+        (setup.client_compacts, setup.has_slow_follower) = (true, true);
+        setup.write_pause = Duration::from_millis(700);
+    });
+    assert_eq!(report.installed_snapshots, 1);
+}
+
 #[test]
 fn history_goes_for_the_disks_of_a_quorum() {
     let report = run([16, 16, AMPLE_MIB], |_| ());

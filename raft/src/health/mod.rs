@@ -102,12 +102,14 @@ pub(crate) struct Health {
     pub(crate) disk: Arc<DiskMonitor>,
     pub(crate) elections: Elections,
     pub(crate) delivery: DeliveryFaults,
-    /// The number of acknowledgements that this learner is holding back until it has applied more.
+    /// The number of acknowledgements that this member is holding back until it has applied more, or has released disk space.
     pub(crate) paced_appends: Gauge,
     /// Whether this member reports that it runs with `--replica`.
     pub(crate) has_replica_flag: bool,
     /// Whether any client watches this member. Its leader then delays no commit notification.
     pub(crate) has_watchers: Arc<AtomicBool>,
+    /// The followers that are far behind, while this member leads.
+    pub(crate) lagging_followers: Mutex<Vec<u64>>,
     links: Mutex<Links>,
     certificate_expiry: Mutex<Option<i64>>,
     urgent: watch::Sender<Urgent>,
@@ -137,6 +139,7 @@ impl Health {
             paced_appends: Gauge::default(),
             has_replica_flag: false,
             has_watchers: Arc::default(),
+            lagging_followers: Mutex::default(),
             links: Mutex::new(Links::new(election_timeout)),
             certificate_expiry: Mutex::default(),
             urgent: watch::Sender::default(),
@@ -216,6 +219,7 @@ impl Health {
         report.has_replica_flag = self.has_replica_flag;
         report.is_in_doubt = admission.is_in_doubt;
         report.cannot_send_entries = self.delivery.failed_in.borrow().is_some();
+        report.lagging_followers = self.lagging_followers.lock().clone();
         report.narrow_links = self.delivery.narrow_links.lock().clone();
         if let Some((leader, term)) = *self.delivery.cannot_forward.lock() {
             (report.cannot_forward_to, report.cannot_forward_in) = (vec![leader], term);

@@ -89,7 +89,7 @@ pub(crate) struct Report {
     /// Its reach without witnesses and stopping members, which have no clients. Releases before 0.6.0 send none.
     #[prost(uint32, optional, tag = "24")]
     pub(crate) client_reach: Option<u32>,
-    /// Whether it is a learner that holds back an acknowledgement until it has applied more.
+    /// Whether it holds back an acknowledgement until it has applied more, or has released disk space.
     #[prost(bool, tag = "25")]
     pub(crate) is_pacing: bool,
     /// Whether it runs with `--replica`.
@@ -104,6 +104,9 @@ pub(crate) struct Report {
     /// The voters that it reaches and that are short of space. A follower that is cut off from one of them learns of it from the leader.
     #[prost(message, repeated, tag = "32")]
     pub(crate) short_voters: Vec<ShortVoter>,
+    /// If it leads, the followers that are so far behind that their space does not count.
+    #[prost(fixed64, repeated, tag = "33")]
+    pub(crate) lagging_followers: Vec<u64>,
 }
 
 /// What a voter has reported to the sender about its space.
@@ -152,6 +155,7 @@ impl Report {
             &mut self.dials_only,
             &mut self.dialed_only_by,
             &mut self.narrow_links,
+            &mut self.lagging_followers,
             &mut self.cannot_forward_to,
         ] {
             list.truncate(MEMBERS_MAX);

@@ -11,14 +11,18 @@ use crate::space::decision::{Room, UNPACED_BYTES};
 
 impl Health {
     /// Returns whether this member votes, and the room of each other voter, which is `None` if that voter is unreachable
-    /// or among the `lagging` ones.
+    /// or far behind `leader`.
     ///
     /// A voter that only `leader` reaches still counts towards commits, so it has the room that the leader relays.
-    pub(crate) fn rooms_of_voters(&self, leader: Option<u64>, lagging: &[u64]) -> (bool, Vec<Option<Room>>) {
+    pub(crate) fn rooms_of_voters(&self, leader: Option<u64>) -> (bool, Vec<Option<Room>>) {
         let mut voters = self.voters();
         let (is_voter, links) = (voters.remove(&self.id), self.links.lock());
         let now = Instant::now();
         let of_leader = leader.and_then(|leader| links.report_of(leader, now));
+        let lagging = match of_leader {
+            Some((report, _)) => report.lagging_followers.clone(),
+            None => self.lagging_followers.lock().clone(),
+        };
         let room_of = |voter| {
             if lagging.contains(&voter) {
                 return None;

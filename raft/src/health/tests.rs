@@ -232,7 +232,7 @@ async fn unplanned_changes_of_the_leader_count_for_ten_minutes() {
 #[tokio::test(start_paused = true)]
 async fn a_voter_counts_towards_the_space_of_a_quorum_while_the_leader_reaches_it() {
     let three = Members::new(3);
-    let counted = |leader| three.0[0].rooms_of_voters(leader, &[]).1.iter().flatten().count();
+    let counted = |leader| three.0[0].rooms_of_voters(leader).1.iter().flatten().count();
     three.run(5, without(&[(1, 3)])).await;
     assert_eq!([Some(2), Some(1), None].map(counted), [2, 1, 1]);
     three.run(5, without(&[(1, 3), (2, 3)])).await;
@@ -250,6 +250,18 @@ async fn the_leader_relays_a_lack_of_space_for_as_long_as_it_lasts() {
     for (own, relayed) in [(full, full), (ample, Room::default())] {
         three.0[2].disk.set_space(None, own);
         three.run(2, without(&[(1, 3)])).await;
-        assert_eq!(three.0[0].rooms_of_voters(Some(2), &[]).1[1], Some(relayed));
+        assert_eq!(three.0[0].rooms_of_voters(Some(2)).1[1], Some(relayed));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_member_counts_the_space_of_a_voter_while_the_leader_finds_it_far_behind() {
+    let three = Members::new(3);
+    for (lagging, is_counted) in [(vec![3], false), (vec![], true)] {
+        *three.0[1].lagging_followers.lock() = lagging;
+        three.run(2, without(&[])).await;
+        for member in &three.0[..2] {
+            assert_eq!(member.rooms_of_voters(Some(2)).1[1].is_some(), is_counted);
+        }
     }
 }

@@ -23,7 +23,7 @@ use crate::codec::invalid;
 const FRAMES_IN_FLIGHT_MAX: usize = 1024;
 
 /// Bytes in flight at which a session has no room.
-const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
 /// Number of frames in flight at which a session refuses more. Small requests, such as votes, do not wait for room.
 pub(crate) const FRAMES_QUEUED_MAX: usize = 2 * FRAMES_IN_FLIGHT_MAX;

@@ -105,26 +105,13 @@ impl Retention {
 }
 
 /// Returns the index up to which each member has the log, or 0 if that is unknown. It is empty unless this one leads.
-fn matched_indexes(raft: &Raft) -> BTreeMap<u64, u64> {
+pub(super) fn matched_indexes(raft: &Raft) -> BTreeMap<u64, u64> {
     let data = raft.data_metrics();
     let data = data.borrow_watched();
     let members = data.replication.iter().flatten();
     members
         .map(|(member, matched)| (*member, matched.as_ref().map_or(0, |id| id.index())))
         .collect()
-}
-
-/// Returns the members that lack purged entries, and so acknowledge nothing until they have a snapshot. Only a leader knows any.
-pub(super) fn behind_the_log(raft: &Raft) -> Vec<u64> {
-    let purged = raft
-        .data_metrics()
-        .borrow_watched()
-        .purged
-        .map_or(0, |id| id.index());
-    let mut matched = matched_indexes(raft);
-    // A new leader knows nothing about a follower until its first response.
-    matched.retain(|_, index| (1..purged).contains(index));
-    matched.into_keys().collect()
 }
 
 /// Takes the next step towards a durable checkpoint at `index` and a log without the entries up to it. Returns whether

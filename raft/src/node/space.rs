@@ -11,15 +11,17 @@ use kelson_storage::tables::FileUsage;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::Node;
-use super::purge::behind_the_log;
+use super::purge::matched_indexes;
 use crate::environment::Environment;
 use crate::health::Health;
 use crate::log::LogStorage;
 use crate::space::decision::{Data, Decision, Facts, LongReads, UNPACED_BYTES, decide};
 use crate::space::holds::Holds;
+use crate::space::intake::Intake;
+use crate::space::lag::{LagTracker, LogState};
 use crate::space::{ClusterDecision, Hold};
 use crate::state_machine::Raft;
 use crate::state_machine::storage_thread::StorageThread;
@@ -30,7 +32,8 @@ const DECIDE_EVERY: Duration = Duration::from_secs(1);
 /// Interval between two decisions while a few seconds of writes could use up the space.
 const DECIDE_URGENTLY_EVERY: Duration = Duration::from_millis(100);
 
-/// Time after which a hurried compaction returns to its usual pace, unless space is still short.
+/// Time after which a hurried compaction returns to its usual pace, unless space is still short. An append waits for
+/// space at most this long, which is less than a leader waits for a follower to advance.
 const HURRY_MAX: Duration = Duration::from_secs(5);
 
 /// The newest decision, for the node's other tasks and for the server.
@@ -44,6 +47,9 @@ pub(crate) struct SpaceState {
     write_rate: AtomicU64,
     /// Wakes the purge of a log that exceeds its limit.
     pub(super) log_is_too_large: Notify,
+    pub(super) intake: Arc<Intake>,
+    /// Ends the pause between two decisions.
+    decide_now: Notify,
 }
 
 impl SpaceState {
@@ -129,12 +135,18 @@ pub(super) struct SpaceKeeper {
 impl SpaceKeeper {
     /// Runs until the node stops.
     pub(super) async fn run(self) {
-        tokio::join!(biased; self.keep_deciding(), self.keep_hurrying());
+        let admitting = self
+            .state
+            .intake
+            .serve(|| timeout(HURRY_MAX, self.release_space()));
+        tokio::join!(biased; self.keep_deciding(), self.keep_hurrying(), admitting);
     }
 
     async fn keep_deciding(&self) {
-        let mut read_wait = None;
+        let (mut read_wait, mut lag) = (None, LagTracker::default());
         loop {
+            self.find_lagging_followers(&mut lag);
+            let logged_bytes = self.state.intake.logged_bytes();
             let facts = self.gather(&mut read_wait).await;
             let decision = decide(&facts);
             self.give_up(&facts, &decision, read_wait.as_ref());
@@ -142,19 +154,40 @@ impl SpaceKeeper {
                 || decision.cluster.history_fills_quota
                 || decision.cluster.write_bytes_per_second.is_some()
                 || decision.room.bytes.is_some_and(|bytes| bytes < UNPACED_BYTES);
+            self.state.intake.renew(logged_bytes, decision.intake_bytes);
             self.publish(facts, decision);
-            sleep(if is_urgent {
+            let pause = if is_urgent {
                 DECIDE_URGENTLY_EVERY
             } else {
                 DECIDE_EVERY
-            })
-            .await;
+            };
+            let _ = timeout(pause, self.state.decide_now.notified()).await;
         }
+    }
+
+    fn find_lagging_followers(&self, tracker: &mut LagTracker) {
+        let matched = matched_indexes(&self.raft);
+        let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
+        let purged = self
+            .raft
+            .data_metrics()
+            .borrow_watched()
+            .purged
+            .map_or(0, |id| id.index());
+        let committed = self.store.applied().map_or(0, |at| at.index);
+        let log = LogState {
+            term,
+            committed,
+            purged,
+        };
+        *self.health.lagging_followers.lock() = tracker.lagging(log, matched, Instant::now());
     }
 
     async fn gather(&self, read_wait: &mut Option<ReadWait>) -> Facts {
         // What is released during the measurement must not seem to be neither free nor releasable.
         let (was_rewriting, log_bytes) = (self.storage.is_rewriting(), self.log.file_bytes());
+        // What is written during the measurement must count as pending, because the free space may not reflect it.
+        let checkpoint = self.storage.durable().borrow().map_or(0, |at| at.index);
         let (disk, directories) = (self.environment.disk.clone(), self.directories.clone());
         // A network file system may take long to respond.
         let measure = move || Ok(directories.map(|directory| volume_of(&*disk, &directory)));
@@ -165,9 +198,8 @@ impl SpaceKeeper {
             .await
             .unwrap_or_default();
         let (usage, data) = (self.store.tables().file_usage(), self.state.data(&self.store));
-        let checkpoint = self.storage.durable().borrow().map_or(0, |at| at.index);
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
-        let (is_voter, other_voters) = self.health.rooms_of_voters(leader, &behind_the_log(&self.raft));
+        let (is_voter, other_voters) = self.health.rooms_of_voters(leader);
         Facts {
             data_volume,
             log_volume,
@@ -230,6 +262,36 @@ impl SpaceKeeper {
         self.state.decision.send_replace(decision);
     }
 
+    /// Releases the space that the committed entries hold: in the log, and in the rows that their compactions discard. Returns `None`
+    /// if the node stops.
+    async fn release_space(&self) -> Option<()> {
+        // The core answers this after the appends that it has been given.
+        let committed = self
+            .raft
+            .with_raft_state(|state| state.local_committed().map(|id| id.index()));
+        let (committed, wait) = (committed.await.ok()?, self.raft.wait(None));
+        wait.applied_index_at_least(committed, "release space")
+            .await
+            .ok()?;
+        self.storage.checkpoint().await;
+        self.decide_again().await?;
+        self.storage.reclaim(self.deletable_compaction()).await?;
+        self.decide_again().await
+    }
+
+    async fn decide_again(&self) -> Option<()> {
+        let mut decisions = self.state.decision.subscribe();
+        self.state.decide_now.notify_one();
+        decisions.changed().await.ok()
+    }
+
+    /// Returns the revision of the newest compaction, unless long reads keep its rows from being deleted.
+    fn deletable_compaction(&self) -> Option<u64> {
+        self.store
+            .compacted()
+            .filter(|_| self.store.waiting_compaction().is_none())
+    }
+
     /// Deletes compacted rows and frees their pages at full speed, whenever the decision asks for that and there may be some.
     async fn keep_hurrying(&self) {
         let (mut decisions, mut done) = (self.state.decision.subscribe(), None);
@@ -238,8 +300,7 @@ impl SpaceKeeper {
                 done = None;
                 continue;
             }
-            let is_waiting = self.store.waiting_compaction().is_some();
-            let target = if is_waiting { None } else { self.store.compacted() };
+            let target = self.deletable_compaction();
             let work = Some((target, self.holds.count()));
             if work != done {
                 self.storage.free_pages();

@@ -3,13 +3,14 @@
 //! Nothing reaches openraft before the hello has passed the checks of cluster id, member id, protocol version,
 //! removal and lost state. The hello's purpose then selects the handler: [`raft`] for appends and votes,
 //! [`heartbeat`] for heartbeats, [`snapshot`] for snapshots, [`forward`] for requests to the leader, and [`members`] for membership changes and
-//! joining members. State hashes and incarnation reports are served here. [`validate`] decodes and checks the
+//! joining members. State hashes and incarnation reports are served here. [`room`] makes appends wait for disk space. [`validate`] decodes and checks the
 //! requests.
 
 mod forward;
 mod heartbeat;
 mod members;
 mod raft;
+mod room;
 mod snapshot;
 pub(crate) mod validate;
 
@@ -45,6 +46,7 @@ use crate::network::inbound::Inbound;
 use crate::network::transport::{Listener, Reader, Writer};
 use crate::replication::waiting_peers::WaitingPeers;
 use crate::runtime::executor::{Executor, Tasks};
+use crate::space::intake::Intake;
 use crate::state_machine::Raft;
 use crate::state_machine::hashes::StateHashes;
 use crate::type_config::{LogId, TypeConfig, Vote, position};
@@ -63,6 +65,9 @@ pub(crate) struct PeerService {
     pub(crate) snapshot_directory: PathBuf,
     /// The number of snapshot transfers to this member that have begun.
     pub(crate) snapshots_begun: AtomicU64,
+    /// The number and the leader's vote of the transfer in progress, if the disk has no room for appends beside it.
+    pub(crate) tight_snapshot: watch::Sender<Option<(u64, Vote)>>,
+    pub(crate) intake: Arc<Intake>,
     /// Where the handlers record the leader's messages and broken connections.
     pub(crate) evidence: Arc<LeaderEvidence>,
     pub(crate) vote_lease: VoteLease,

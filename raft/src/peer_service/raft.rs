@@ -13,6 +13,7 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
+use tokio::sync::Mutex;
 use tokio::task::coop::unconstrained;
 
 use super::PeerService;
@@ -50,10 +51,11 @@ enum Reply {
 impl PeerService {
     /// Serves an append connection until it ends.
     ///
-    /// Requests go to openraft as they arrive, and get their responses in that order. None waits for its predecessors,
-    /// because appends also carry the commit index, and committed entries can be applied while this member's disk stalls.
+    /// Requests go to openraft as they arrive, and get their responses in that order. Unless the disk is short of space, none
+    /// waits for its predecessors. Appends also carry the commit index, and committed entries can be applied while the disk stalls.
     /// openraft's own pipeline holds at most 64, which a busy leader sends in a few milliseconds.
     pub(super) async fn serve_appends(&self, mut inbound: Inbound) -> io::Result<()> {
+        let order = Mutex::new(());
         let mut replies = pin!(FuturesOrdered::new().then(|reply| self.paced(reply)));
         loop {
             let has_room = replies.get_ref().len() < REQUESTS_MAX;
@@ -72,7 +74,7 @@ impl PeerService {
                     let Some(frame) = frame? else { return Ok(()) };
                     // openraft has it once this has been polled, which must happen in order: a future that gives
                     // way to others would let the next one pass.
-                    let responding = unconstrained(self.respond(self.take(frame)?));
+                    let responding = unconstrained(self.respond(self.take(frame)?, &order));
                     replies.as_mut().get_pin_mut().push_back(responding);
                 }
             }
@@ -82,7 +84,7 @@ impl PeerService {
     /// Holds back a learner's acknowledgement of an append until it has applied the committed entries before that append.
     ///
     /// The leader keeps a bounded number of bytes in flight. So it sends old entries only as fast as the learner applies them, and it promotes
-    /// no learner that has a backlog. A voter is never held back, because a commit may need its acknowledgement.
+    /// no learner that has a backlog. A voter is not held back for that, because a commit may need its acknowledgement.
     async fn paced(&self, reply: io::Result<Reply>) -> io::Result<Reply> {
         if let Ok(Reply::Append(Ok(_), committed)) = reply {
             let applied = &self.changes.local.applied;
@@ -170,12 +172,13 @@ impl PeerService {
         }
     }
 
-    async fn respond(&self, request: Request) -> io::Result<Reply> {
+    async fn respond(&self, request: Request, order: &Mutex<()>) -> io::Result<Reply> {
         let reply = match request {
             Request::Append(Append { request, quiet }) => {
                 let [previous, committed] =
                     [request.prev_log_id, request.leader_commit].map(|id| Some(id?.index()));
-                self.raft.append_entries(request).await.map(|reply| match quiet {
+                let reply = self.append_within_room(request, order).await;
+                reply.map(|reply| match quiet {
                     true => Reply::None,
                     false => Reply::Append(reply, previous.min(committed)),
                 })

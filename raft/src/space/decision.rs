@@ -116,7 +116,7 @@ pub(crate) struct Facts {
     pub(crate) pinned_bytes: u64,
     pub(crate) long_reads: Option<LongReads>,
     pub(crate) is_voter: bool,
-    /// The report of each other voter; `None` for one that is unreachable or needs a snapshot.
+    /// The report of each other voter; `None` for one that is unreachable or far behind.
     pub(crate) other_voters: Vec<Option<Room>>,
 }
 
@@ -162,6 +162,8 @@ pub(crate) struct Decision {
     pub(crate) gives_up_long_reads: bool,
     /// Whether deleting rows and freeing pages matters more than the latency of writes.
     pub(crate) hurries: bool,
+    /// Bytes of entries that a follower may accept until the next decision; `None` if there is no limit.
+    pub(crate) intake_bytes: Option<u64>,
     pub(crate) room: Room,
     pub(crate) cluster: ClusterDecision,
 }
@@ -223,7 +225,18 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     let reserve = volume.reserve_bytes();
     // Paced writes approach this bound. It lies within the reserve, so that they are refused instead of slowing down for ever.
     let writable = free.saturating_sub(facts.pending_bytes + reserve / 2);
-    decision.room.bytes = Some(writable.min(log_room));
+    let room = writable.min(log_room);
+    decision.room.bytes = Some(room);
+    // An entry takes its size in the log, and up to twice that in the database. `room` allows for the pending entries only once.
+    let intake = room.saturating_sub(facts.pending_bytes) / 3;
+    // The log cannot use the database's free pages, and it allocates spare segments ahead of its entries.
+    let log_free = facts.log_volume.map_or(u64::MAX, |log| {
+        log.free_bytes.saturating_sub(log.reserve_bytes() / 2)
+    });
+    let intake = intake.min(log_free / 3);
+    // On a volume that other programs have filled, small writes must not each wait for a checkpoint.
+    let small_writes = (reserve / 128).saturating_sub(facts.pending_bytes);
+    decision.intake_bytes = Some(intake.max(small_writes));
 
     let without_log = free
         .saturating_add(shared_log)

@@ -227,3 +227,32 @@ fn long_reads_go_when_they_are_frozen_or_do_harm() {
         assert_eq!(given_up(&facts), expected, "{facts:?}");
     }
 }
+
+#[test]
+fn a_follower_accepts_only_the_entries_that_its_log_and_its_database_can_take() {
+    // The volume has 1 GiB, so half of its reserve is 16,384 KiB. Free, pending and expected KiB.
+    for (free, pending, expected) in [
+        (46_384, 0, 10_000),
+        (46_384, 12_000, 2_000),
+        (46_384, 15_000, 0),
+        (10_000, 56, 200),
+        (10_000, 300, 0),
+    ] {
+        let facts = Facts {
+            data_volume: Some(DiskSpace::new(free << 10, 1 << 30)),
+            pending_bytes: pending << 10,
+            ..Facts::default()
+        };
+        assert_eq!(
+            decide(&facts).intake_bytes,
+            Some(expected << 10),
+            "{free}, {pending}"
+        );
+    }
+    let with_free_pages = Facts {
+        reusable_bytes: 800,
+        ..member([200, 10, 0, 0, 100])
+    };
+    assert_eq!(decide(&with_free_pages).intake_bytes, Some(50));
+    assert_eq!(decide(&Facts::default()).intake_bytes, None);
+}
