@@ -128,10 +128,10 @@ fn appends_that_a_snapshot_has_overtaken_do_not_fill_the_disk_beside_it() {
 }
 
 #[test]
-fn one_snapshot_is_enough_on_a_link_that_is_barely_faster_than_the_writes() {
+fn one_snapshot_is_enough_on_a_link_that_just_keeps_up_with_the_writes() {
     let report = run([AMPLE_MIB; 3], |setup| {
         (setup.client_compacts, setup.has_slow_follower) = (true, true);
-        setup.write_pause = Duration::from_millis(700);
+        setup.write_pause = Duration::from_millis(560);
     });
     assert_eq!(report.installed_snapshots, 1);
 }
