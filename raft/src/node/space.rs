@@ -275,7 +275,10 @@ impl SpaceKeeper {
             .ok()?;
         self.storage.checkpoint().await;
         self.decide_again().await?;
-        self.storage.reclaim(self.deletable_compaction()).await?;
+        // Deleting rows can take seconds, and does not help if only the log lacks space.
+        if self.state.decision.borrow().hurries {
+            self.storage.reclaim(self.deletable_compaction()).await?;
+        }
         self.decide_again().await
     }
 

@@ -225,18 +225,8 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     let reserve = volume.reserve_bytes();
     // Paced writes approach this bound. It lies within the reserve, so that they are refused instead of slowing down for ever.
     let writable = free.saturating_sub(facts.pending_bytes + reserve / 2);
-    let room = writable.min(log_room);
-    decision.room.bytes = Some(room);
-    // An entry takes its size in the log, and up to twice that in the database. `room` allows for the pending entries only once.
-    let intake = room.saturating_sub(facts.pending_bytes) / 3;
-    // The log cannot use the database's free pages, and it allocates spare segments ahead of its entries.
-    let log_free = facts.log_volume.map_or(u64::MAX, |log| {
-        log.free_bytes.saturating_sub(log.reserve_bytes() / 2)
-    });
-    let intake = intake.min(log_free / 3);
-    // On a volume that other programs have filled, small writes must not each wait for a checkpoint.
-    let small_writes = (reserve / 128).saturating_sub(facts.pending_bytes);
-    decision.intake_bytes = Some(intake.max(small_writes));
+    decision.room.bytes = Some(writable.min(log_room));
+    decision.intake_bytes = Some(intake_bytes(facts, free.saturating_sub(reserve / 8)));
 
     let without_log = free
         .saturating_add(shared_log)
@@ -267,6 +257,20 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     } else {
         Pressure::None
     };
+}
+
+/// Returns how many bytes of entries a follower may accept, if its database can grow by `database_bytes`.
+///
+/// Entries may use most of the reserve. A follower that is held back needlessly falls behind, and has no room for a snapshot.
+fn intake_bytes(facts: &Facts, database_bytes: u64) -> u64 {
+    // An entry takes up to twice its size in the database.
+    let for_database = database_bytes.saturating_sub(facts.pending_bytes.saturating_mul(2));
+    // The log cannot use the database's free pages. Pending entries get half of its space, which leaves the rest for spare segments.
+    let log_bytes = facts.log_volume.map_or(u64::MAX, |log| log.free_bytes);
+    let for_log = log_bytes.saturating_sub(facts.pending_bytes);
+    // Small writes must not each wait for a checkpoint.
+    let small_writes = facts.data_volume.map_or(0, |volume| volume.reserve_bytes() / 128);
+    (for_database.min(for_log) / 4).max(small_writes.saturating_sub(facts.pending_bytes))
 }
 
 /// Adds to `decision` what the cluster must do so that a quorum of its voters keeps running.

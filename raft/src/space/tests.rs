@@ -230,29 +230,30 @@ fn long_reads_go_when_they_are_frozen_or_do_harm() {
 
 #[test]
 fn a_follower_accepts_only_the_entries_that_its_log_and_its_database_can_take() {
-    // The volume has 1 GiB, so half of its reserve is 16,384 KiB. Free, pending and expected KiB.
-    for (free, pending, expected) in [
-        (46_384, 0, 10_000),
-        (46_384, 12_000, 2_000),
-        (46_384, 15_000, 0),
-        (10_000, 56, 200),
-        (10_000, 300, 0),
+    // KiB that are free for the database and for the log, in free pages, pending, and expected. The reserve is 32 MiB.
+    for (sizes, why) in [
+        ([44_096, 44_096, 0, 0, 10_000], "a quarter"),
+        ([44_096, 44_096, 0, 12_000, 4_000], "pending entries count twice"),
+        ([44_096, 44_096, 0, 20_000, 0], "pending entries need it all"),
+        ([14_096, 14_096, 0, 0, 2_500], "within the reserve"),
+        (
+            [14_000, 14_000, 100_000, 0, 3_500],
+            "free pages do not help the log",
+        ),
+        ([900_000, 12_000, 0, 0, 3_000], "the log's own volume is short"),
+        ([900_000, 6_000, 0, 6_000, 0], "pending entries have half of it"),
+        ([4_000, 4_000, 0, 56, 200], "small writes"),
+        ([4_000, 4_000, 0, 300, 0], "small writes add up"),
     ] {
+        let [data, log, reusable_bytes, pending_bytes, expected] = sizes.map(|kib: u64| kib << 10);
         let facts = Facts {
-            data_volume: Some(DiskSpace::new(free << 10, 1 << 30)),
-            pending_bytes: pending << 10,
+            data_volume: Some(DiskSpace::new(data, 1 << 30)),
+            log_volume: Some(DiskSpace::new(log, 1 << 30)),
+            reusable_bytes,
+            pending_bytes,
             ..Facts::default()
         };
-        assert_eq!(
-            decide(&facts).intake_bytes,
-            Some(expected << 10),
-            "{free}, {pending}"
-        );
+        assert_eq!(decide(&facts).intake_bytes, Some(expected), "{why}");
     }
-    let with_free_pages = Facts {
-        reusable_bytes: 800,
-        ..member([200, 10, 0, 0, 100])
-    };
-    assert_eq!(decide(&with_free_pages).intake_bytes, Some(50));
     assert_eq!(decide(&Facts::default()).intake_bytes, None);
 }
