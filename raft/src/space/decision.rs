@@ -263,7 +263,7 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
 ///
 /// Entries may use most of the reserve. A follower that is held back needlessly falls behind, and has no room for a snapshot.
 fn intake_bytes(facts: &Facts, database_bytes: u64) -> u64 {
-    // An entry takes up to twice its size in the database.
+    // An entry takes up to twice its size in the database, unless its values are tiny.
     let for_database = database_bytes.saturating_sub(facts.pending_bytes.saturating_mul(2));
     // The log cannot use the database's free pages. Pending entries get half of its space, which leaves the rest for spare segments.
     let log_bytes = facts.log_volume.map_or(u64::MAX, |log| log.free_bytes);
