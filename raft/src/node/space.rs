@@ -32,8 +32,8 @@ const DECIDE_EVERY: Duration = Duration::from_secs(1);
 /// Interval between two decisions while a few seconds of writes could use up the space.
 const DECIDE_URGENTLY_EVERY: Duration = Duration::from_millis(100);
 
-/// Time after which a hurried compaction returns to its usual pace, unless space is still short. An append waits for
-/// space at most this long, which is less than a leader waits for a follower to advance.
+/// Time after which a hurried compaction returns to its usual pace, unless space is still short. Each part of an append
+/// also waits for space at most this long, so that stalled housekeeping does not stop replication.
 const HURRY_MAX: Duration = Duration::from_secs(5);
 
 /// The newest decision, for the node's other tasks and for the server.
