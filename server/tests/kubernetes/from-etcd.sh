@@ -137,8 +137,9 @@ if [ "${SHADOW:-}" != no ]; then
   check_soon 120 "three shadows are equal to etcd after a compaction" all_print shadow "equal to etcd; "
   check "they stop without a difference" stop_shadows
 fi
-wait_for_idle_watches
 
+# After SIGTERM, each etcd member serves its watches for 7 s more. The same wait would make that outage begin right after a compaction.
+if [ "${STOP:-}" = kill ]; then wait_for_idle_watches; fi
 for name in "${MEMBERS[@]}"; do
   if [ "${STOP:-}" = kill ]; then kill_member "$name"; else stop_member "$name"; fi
 done
