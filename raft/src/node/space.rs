@@ -290,9 +290,12 @@ impl SpaceKeeper {
 
     /// Returns the revision of the newest compaction, unless long reads keep its rows from being deleted.
     fn deletable_compaction(&self) -> Option<u64> {
-        self.store
-            .compacted()
-            .filter(|_| self.store.waiting_compaction().is_none())
+        let waits_for_reads = self.store.waiting_compaction().is_some();
+        if waits_for_reads {
+            None
+        } else {
+            self.store.compacted()
+        }
     }
 
     /// Deletes compacted rows and frees their pages at full speed, whenever the decision asks for that and there may be some.
