@@ -179,3 +179,22 @@ fn a_learner_is_promoted_only_once_it_has_applied_its_backlog() {
         assert_eq!(cluster.promote(leader, 4).await, Ok(()));
     });
 }
+
+#[test]
+fn earlier_elections_do_not_delay_the_move_for_a_follower_that_is_cut_off_from_the_leader() {
+    Script::run(async |cluster| {
+        for _ in 0..4 {
+            let leader = cluster.leader().await;
+            cluster.kill(leader);
+            cluster.leader().await;
+            cluster.start(leader).await;
+            sleep(Duration::from_secs(3)).await;
+        }
+        let leader = cluster.leader().await;
+        let follower = leader % 3 + 1;
+        cluster.network().cut(leader, follower);
+        cluster.network().cut(follower, leader);
+        // A put waits for at most 7 s.
+        cluster.put(follower, "value").await;
+    });
+}

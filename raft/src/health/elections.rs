@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// Number of elections that are kept.
 const ELECTIONS_MAX: usize = 16;
 
-/// Time for which a change of the leader delays voluntary moves.
+/// Time for which a change of the leader delays a move for priority.
 const RECENT_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// Time for which a leader that an operator has chosen stays, so that maintenance on the preferred member can finish.

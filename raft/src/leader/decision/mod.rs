@@ -6,7 +6,7 @@
 //! 2. A leader that belongs to no connected quorum, because of its disk or its links, transfers to a voter that does.
 //! 3. Any other leader transfers to a voter with more links, a much faster disk or a higher priority, in that order of importance.
 //!
-//! The moves of rule 3 are voluntary. Every change of the leader extends all leases, so these moves share one [`backoff`].
+//! A move for priority has a [`backoff`]. A move for a link or a disk has none, because some clients are not served until it happens.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -28,8 +28,6 @@ const DATABASE_STALL_MAX: Duration = Duration::from_secs(30);
 const CHECKPOINT_FSYNCS: u64 = 3;
 /// Time for which a voter with a higher priority must qualify, without any back-off.
 const PRIORITY_WAIT: Duration = Duration::from_secs(10);
-/// Longest back-off of a move for a link or a disk. Some clients are served badly or not at all meanwhile.
-const HEALTH_BACKOFF_MAX: Duration = Duration::from_secs(18);
 /// Longest back-off of a move for priority.
 const PRIORITY_BACKOFF_MAX: Duration = Duration::from_secs(290);
 /// Time after which a transfer has failed, in election timeouts.
@@ -211,17 +209,16 @@ impl Facts {
         match reason {
             // A stall has lasted already, and needs only a fresh report from the successor.
             DiskStalled => self.election_timeout / 2,
-            PartialPartition if !self.own.is_in_quorum => settled,
             // Mutant: priority undoes an operator's choice immediately.
             Priority if self.is_chosen && !mutant!("priority-undoes-move") => Duration::MAX,
             Priority => PRIORITY_WAIT + backoff(self.recent_changes).min(PRIORITY_BACKOFF_MAX),
-            _ => settled + backoff(self.recent_changes).min(HEALTH_BACKOFF_MAX),
+            _ => settled,
         }
     }
 }
 
-/// Returns the further wait of a voluntary move: 2, 8, 26 or 80 s, and so on, after 1, 2, 3 or 4 recent `changes` of the leader. A fault
-/// that comes and goes thus soon stops moving the leadership.
+/// Returns the further wait of a move for priority: 2, 8, 26 or 80 s, and so on, after 1, 2, 3 or 4 recent `changes` of the leader. The
+/// leadership thus soon stops returning to a preferred member that crashes whenever it leads, or whose link comes and goes.
 fn backoff(changes: u32) -> Duration {
     // Mutant: a member that crashes whenever it leads gets the leadership back each time.
     let changes = if mutant!("prefer-crashing") { 0 } else { changes };

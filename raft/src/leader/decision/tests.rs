@@ -212,10 +212,10 @@ fn a_transfer_is_awaited_until_it_has_failed() {
 }
 
 #[test]
-fn only_voluntary_moves_wait_longer_after_each_change_of_the_leader() {
+fn only_a_move_for_priority_waits_longer_after_each_change_of_the_leader() {
     for (members, expected_seconds) in [
-        ("reach=2, ok, down", [2, 4, 10, 20, 20, 20]),
-        ("slow=600, ok, ok", [2, 4, 10, 20, 20, 20]),
+        ("reach=2, ok, down", [2; 6]),
+        ("slow=600, ok, ok", [2; 6]),
         ("ok, priority=1, ok", [10, 12, 18, 36, 90, 300]),
         ("reach=0 no-quorum, ok, ok", [2; 6]),
         ("wal-stall=2000, ok, ok", [1; 6]),
