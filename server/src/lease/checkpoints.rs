@@ -1,5 +1,5 @@
-//! Writes lease checkpoints: the remaining TTL of each lease that has not been renewed for a whole interval. A new leader
-//! continues from it.
+//! Writes lease checkpoints: the remaining TTL of each lease that is not being renewed. A new leader continues from it.
+//! `expiry.rs` decides when a lease is due for one.
 //!
 //! Three rules keep a checkpoint from ending a lease early:
 //!
@@ -20,14 +20,14 @@ use super::host::Host;
 use super::keeper::Shared;
 
 /// Most leases in one entry. Source: etcd `maxLeaseCheckpointBatchSize`.
-const BATCH_LEASES_MAX: usize = 1000;
+pub(crate) const BATCH_LEASES_MAX: usize = 1000;
 
-/// Time between two checks for due checkpoints. Source: the period of etcd's lessor.
+/// Time between two batches of checkpoints. Their entries bypass the limit on unapplied ones, so their rate needs a limit of its
+/// own. That also limits the clearings, which need a checkpoint and are not delayed. Source: the period of etcd's lessor.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
-/// Pause between two full batches of checkpoints, and after a failure. These entries bypass the limit on unapplied ones, so
-/// their rate needs a limit of its own. That also limits the clearings, which need a checkpoint and are not delayed.
-const BATCH_PAUSE: Duration = Duration::from_millis(50);
+/// Pause after a clearing has failed.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A renewal that waits until the checkpoint of its lease is cleared.
 pub(crate) struct Clearing {
@@ -47,14 +47,16 @@ pub(crate) async fn run<H: Host>(shared: &Shared<H>, mut clearings: mpsc::Unboun
             Ok(0) => return,
             Ok(_) => {
                 if clear(shared, waiting).await.is_none() {
-                    sleep(BATCH_PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
             Err(_elapsed) => {}
         }
-        if Instant::now() >= next_check {
-            let has_more = write(shared).await == Some(BATCH_LEASES_MAX);
-            next_check = Instant::now() + if has_more { BATCH_PAUSE } else { CHECK_EVERY };
+        // Holders wait for the clearings, and nobody waits for a checkpoint. On a slow disk, each batch would also give the holders
+        // that are still to come a checkpoint to clear.
+        if Instant::now() >= next_check && clearings.is_empty() {
+            write(shared).await;
+            next_check = Instant::now() + CHECK_EVERY;
         }
     }
 }
@@ -85,15 +87,15 @@ async fn clear<H: Host>(shared: &Shared<H>, mut waiting: Vec<Clearing>) -> Optio
     Some(())
 }
 
-/// Writes one batch of due checkpoints, and returns the number of leases that were due.
-async fn write<H: Host>(shared: &Shared<H>) -> Option<usize> {
+/// Writes one batch of due checkpoints. Returns `None` if it has given up, and a later batch then makes up for it.
+async fn write<H: Host>(shared: &Shared<H>) -> Option<()> {
     let host = &shared.host;
     let (term, ids) = {
         let expiry = &shared.state.lock().expiry;
         (expiry.term()?, expiry.idle(Instant::now(), BATCH_LEASES_MAX))
     };
     if ids.is_empty() {
-        return Some(0);
+        return Some(());
     }
     may_write(host, term).await?;
     let marks = ids.iter().map(|id| (*id, LeaseCheckpoint::Mark));
@@ -113,7 +115,7 @@ async fn write<H: Host>(shared: &Shared<H>) -> Option<usize> {
     if !checkpoints.is_empty() {
         commit(host, term, checkpoints).await?;
     }
-    Some(ids.len())
+    Some(())
 }
 
 /// Reads the log, and returns `None` unless every member can decode checkpoints and no downgrade is enabled.

@@ -16,18 +16,28 @@ use tokio::time::Instant;
 /// Delay before an expiry that was refused, or has no known outcome, is proposed again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// Shortest time between two checkpoints of a lease that this leader has not renewed, unless the checkpoint interval is shorter.
+/// A change of the leader extends such a lease by about this much. A lower value makes idle leases write more.
+const STEP_MIN: Duration = Duration::from_secs(5);
+
+/// Number of steps into which the remaining time of a long lease is divided. A step is 5 s up to an hour, and 2 min for a day.
+const STEPS_MAX: u32 = 720;
+
+/// Least time that a lease has left after an outage, in seconds, unless its TTL is shorter. Its holder needs that time to find the leader.
+const GRACE_SECONDS: i64 = 5;
+
 /// The deadlines of all leases while this member leads, and the expiries that it has proposed.
 #[derive(Default)]
 pub(crate) struct Expiry {
     /// The term in which this member leads, or `None` if it tracks no deadlines.
     term: Option<u64>,
-    /// The tracked leases. The map is never iterated, which keeps the simulation deterministic.
+    /// The tracked leases. No result depends on the map's order, which keeps the simulation deterministic.
     leases: HashMap<i64, Tracked>,
     /// The time at which the expiry of each lease is next proposed.
     due: BTreeSet<(Instant, i64)>,
-    /// Time without a renewal after which a lease gets a checkpoint; `None` if none are written.
+    /// Longest time without a renewal after which a lease gets a checkpoint; `None` if none are written.
     interval: Option<Duration>,
-    /// When each lease that outlasts `interval` gets its next checkpoint.
+    /// When each lease gets its next checkpoint, unless it ends first.
     idle: BTreeSet<(Instant, i64)>,
     /// The leases that were renewed before tracking began. The store may still show their checkpoints.
     renewed_early: HashSet<i64>,
@@ -42,6 +52,10 @@ struct Tracked {
     idle_at: Option<Instant>,
     /// Whether this leader has tried to append a checkpoint, and not cleared it since.
     has_checkpoint: bool,
+    /// Whether this leader has renewed it. Its holder is then likely to renew it again, so its checkpoint waits for the whole interval.
+    is_renewed: bool,
+    /// The granted TTL, in seconds.
+    ttl: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,7 +80,7 @@ pub(crate) enum Renewal {
 }
 
 impl Expiry {
-    /// Creates deadlines that call for a checkpoint of each lease that is not renewed for `interval`.
+    /// Creates deadlines that call for a checkpoint of each lease at the latest when it has not been renewed for `interval`.
     pub(crate) fn new(interval: Option<Duration>) -> Self {
         Self {
             interval,
@@ -95,23 +109,54 @@ impl Expiry {
             "resetting deadlines within a term could renew a lease whose revocation is in flight"
         );
         self.enter_term(term);
-        let mut remaining: HashMap<i64, i64> = checkpoints.into_iter().collect();
-        remaining.retain(|id, _| !self.renewed_early.contains(id));
+        let remaining: HashMap<i64, i64> = checkpoints.into_iter().collect();
+        let renewed_early = std::mem::take(&mut self.renewed_early);
         self.step_down();
         self.term = Some(term);
         if !leases.is_empty() {
             cover!("leader_counts_leases_afresh");
         }
-        let tracked = leases.into_iter().map(|(id, ttl)| {
-            let seconds = remaining.get(&id).copied().unwrap_or(ttl);
-            (deadline(now + extension, seconds), id)
+        let interval = self.interval;
+        let inherited = leases.into_iter().map(|(id, ttl)| {
+            let is_renewed = renewed_early.contains(&id);
+            let seconds = match remaining.get(&id) {
+                Some(seconds) if !is_renewed => *seconds,
+                _ => ttl,
+            };
+            let mut tracked = Tracked::new(ttl, deadline(now + extension, seconds), is_renewed);
+            tracked.idle_at = tracked.next_checkpoint(interval, now);
+            (id, tracked)
         });
-        self.due = tracked.collect();
-        let tracked = |(deadline, id): &(Instant, i64)| (*id, Tracked::until(*deadline, self.interval, now));
-        self.leases = self.due.iter().map(tracked).collect();
-        let idle =
-            |(deadline, id): &(Instant, i64)| Some((next_checkpoint(self.interval, *deadline, now)?, *id));
-        self.idle = self.due.iter().filter_map(idle).collect();
+        self.leases = inherited.collect();
+        self.rebuild_queues();
+    }
+
+    /// Gives every running lease back the time `paused`, in which this process did not run and so no client could renew a lease. As
+    /// after a change of the leader, each lease then has between [`GRACE_SECONDS`] and its TTL left, plus `extension`.
+    pub(crate) fn resume_after_pause(&mut self, now: Instant, paused: Duration, extension: Duration) {
+        for tracked in self.leases.values_mut() {
+            if tracked.stage == Stage::Running {
+                let (least, most) = (
+                    deadline(now, tracked.ttl.min(GRACE_SECONDS)),
+                    deadline(now, tracked.ttl),
+                );
+                tracked.deadline = (tracked.deadline + paused).max(least).min(most) + extension;
+                tracked.idle_at = tracked.idle_at.map(|at| at + paused);
+            }
+        }
+        self.rebuild_queues();
+    }
+
+    /// Fills `due` and `idle` from `leases`. Both sets are sorted, so the order of the map has no effect.
+    fn rebuild_queues(&mut self) {
+        let leases = self.leases.iter();
+        let waiting = leases
+            .clone()
+            .filter(|(_, tracked)| tracked.stage != Stage::Proposed);
+        self.due = waiting.map(|(id, tracked)| (tracked.due(), *id)).collect();
+        self.idle = leases
+            .filter_map(|(id, tracked)| Some((tracked.idle_at?, *id)))
+            .collect();
     }
 
     /// Records that this member leads `term`. Renewals of earlier terms then no longer override checkpoints, because
@@ -136,9 +181,9 @@ impl Expiry {
         }
         let granted_until = deadline(now, ttl);
         match self.leases.get(&id) {
-            None => self.count(id, granted_until, now),
+            None => self.track(id, Tracked::new(ttl, granted_until, false), now),
             Some(tracked) if tracked.stage == Stage::Running && tracked.deadline < granted_until => {
-                self.count(id, granted_until, now);
+                self.track(id, Tracked::new(ttl, granted_until, tracked.is_renewed), now);
             }
             Some(_) => {}
         }
@@ -162,7 +207,7 @@ impl Expiry {
                 Renewal::Renewed
             }
             _ => {
-                self.count(id, deadline(now, ttl), now);
+                self.track(id, Tracked::new(ttl, deadline(now, ttl), true), now);
                 Renewal::Renewed
             }
         }
@@ -172,6 +217,11 @@ impl Expiry {
     pub(crate) fn remaining(&self, id: i64, now: Instant) -> Option<Duration> {
         let tracked = self.leases.get(&id)?;
         Some(tracked.deadline.saturating_duration_since(now))
+    }
+
+    /// Whether any lease is tracked.
+    pub(crate) fn has_leases(&self) -> bool {
+        !self.leases.is_empty()
     }
 
     /// Returns when the next expiry is due.
@@ -242,7 +292,7 @@ impl Expiry {
     }
 
     /// Returns the remaining TTL, in seconds and rounded up, of those of `ids` that are still due for a checkpoint in
-    /// `term` and not contested. Each of them [has a checkpoint](Expiry::has_checkpoint) from now on.
+    /// `term` and not contested. It is at least [`GRACE_SECONDS`], which apply limits to the lease's TTL. Each of them [has a checkpoint](Expiry::has_checkpoint) from now on.
     pub(crate) fn checkpoint(
         &mut self,
         term: u64,
@@ -262,13 +312,17 @@ impl Expiry {
                 continue;
             };
             self.idle.remove(&(at, id));
-            tracked.idle_at = next_checkpoint(self.interval, tracked.deadline, now);
+            // Counted from the due time, so that the steps do not drift. It never lies in the past, or a backlog of old leases
+            // would keep newer ones from their turn forever.
+            tracked.idle_at = tracked
+                .next_checkpoint(self.interval, at)
+                .map(|next| next.max(now));
             self.idle.extend(tracked.idle_at.map(|at| (at, id)));
             if tracked.deadline > now && !is_contested(id) {
                 tracked.has_checkpoint = true;
                 let left = tracked.deadline - now;
                 let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
-                checkpoints.push((id, i64::try_from(seconds).unwrap_or(i64::MAX)));
+                checkpoints.push((id, i64::try_from(seconds).unwrap_or(i64::MAX).max(GRACE_SECONDS)));
             }
         }
         checkpoints
@@ -294,7 +348,7 @@ impl Expiry {
             tracked.has_checkpoint = false;
             if let Some(at) = tracked.idle_at {
                 self.idle.remove(&(at, *id));
-                tracked.idle_at = next_checkpoint(self.interval, tracked.deadline, now);
+                tracked.idle_at = tracked.next_checkpoint(self.interval, now);
                 self.idle.extend(tracked.idle_at.map(|at| (at, *id)));
             }
         }
@@ -305,12 +359,10 @@ impl Expiry {
         self.term == Some(term) && stage == Some(Stage::Proposed)
     }
 
-    fn count(&mut self, id: i64, deadline: Instant, now: Instant) {
-        let tracked = Tracked {
-            has_checkpoint: self.remove(id).is_some_and(|former| former.has_checkpoint),
-            ..Tracked::until(deadline, self.interval, now)
-        };
-        self.due.insert((deadline, id));
+    fn track(&mut self, id: i64, mut tracked: Tracked, now: Instant) {
+        tracked.has_checkpoint = self.remove(id).is_some_and(|former| former.has_checkpoint);
+        tracked.idle_at = tracked.next_checkpoint(self.interval, now);
+        self.due.insert((tracked.deadline, id));
         self.idle.extend(tracked.idle_at.map(|at| (at, id)));
         self.leases.insert(id, tracked);
     }
@@ -325,19 +377,27 @@ impl Expiry {
     }
 }
 
-/// Returns when a lease that ends at `deadline` gets a checkpoint; `None` if it ends first.
-fn next_checkpoint(interval: Option<Duration>, deadline: Instant, now: Instant) -> Option<Instant> {
-    now.checked_add(interval?).filter(|at| *at < deadline)
-}
-
 impl Tracked {
-    fn until(deadline: Instant, interval: Option<Duration>, now: Instant) -> Self {
+    fn new(ttl: i64, deadline: Instant, is_renewed: bool) -> Self {
         Self {
             deadline,
             stage: Stage::Running,
-            idle_at: next_checkpoint(interval, deadline, now),
+            idle_at: None,
             has_checkpoint: false,
+            is_renewed,
+            ttl,
         }
+    }
+
+    /// Returns the time of the first checkpoint after `since`; `None` if the lease ends first, or if there is no `interval`.
+    fn next_checkpoint(&self, interval: Option<Duration>, since: Instant) -> Option<Instant> {
+        let wait = if self.is_renewed {
+            interval?
+        } else {
+            let remaining = self.deadline.saturating_duration_since(since);
+            interval?.min(STEP_MIN.max(remaining / STEPS_MAX))
+        };
+        since.checked_add(wait).filter(|at| *at < self.deadline)
     }
 
     fn due(&self) -> Instant {

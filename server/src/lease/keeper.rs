@@ -110,8 +110,9 @@ impl LeaseKeeper {
         Self::start_with(node, Some(CHECKPOINT_INTERVAL_DEFAULT))
     }
 
-    /// Like [`LeaseKeeper::start`]. While it leads, this member records the remaining TTL of each lease that is not renewed
-    /// for `checkpoint_interval`. With `None` it records none, but still honors and clears those of other leaders.
+    /// Like [`LeaseKeeper::start`]. While it leads, this member records the remaining TTL of each lease that it has not
+    /// renewed every few seconds, and of any other after `checkpoint_interval` without a renewal.
+    /// With `None` it records none, but still honors and clears those of other leaders.
     pub fn start_with(node: Node, checkpoint_interval: Option<Duration>) -> (Self, impl Future<Output = ()>) {
         let (shared, task) = start(NodeHost::new(node), checkpoint_interval);
         (Self { shared }, task)

@@ -1,8 +1,8 @@
 //! Lease expiry and keepalives, both handled in the leader's memory.
 //!
 //! A lease's existence and TTL are replicated. Only the leader tracks deadlines, on its monotonic clock, and proposes the
-//! revocation of an expired lease. A new leader restarts every lease at its full TTL, or at its checkpoint if it has one
-//! (`checkpoints.rs`). A lease may therefore expire late, but never early (see `docs/guarantees.md`).
+//! revocation of an expired lease. A new leader continues from each lease's checkpoint (`checkpoints.rs`), and restarts a lease
+//! without one at its full TTL. A lease may therefore expire late, but never early (see `docs/guarantees.md`).
 //!
 //! ```text
 //! apply ──> LeaseChange ──> task ──> Expiry <── keepalive, time to live (local or forwarded)
@@ -29,9 +29,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub(crate) use self::checkpoints::BATCH_LEASES_MAX;
 pub use self::keeper::LeaseKeeper;
 
-/// Time without a renewal after which a lease gets a checkpoint. Source: etcd `defaultLeaseCheckpointInterval`.
+/// Longest time without a renewal after which a lease gets a checkpoint. Source: etcd `defaultLeaseCheckpointInterval`.
 const CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Smallest TTL granted, in seconds: 1.5 election timeouts, rounded up, so that a lease outlives a leader change.

@@ -17,7 +17,7 @@ use kelson_storage::limits::BATCH_COMMANDS_MAX;
 use kelson_storage::store::outcome::Outcome;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::confirm::leadership;
 use super::host::Host;
@@ -33,6 +33,10 @@ const EXPIRY_PERIOD: Duration = Duration::from_millis(100);
 /// Longest time by which an expiry is put off while clients may be cut off from this leader, in election timeouts of at
 /// least 1 s. It covers detecting a broken link and giving way.
 const PAUSE_TIMEOUTS_MAX: u32 = 6;
+
+/// Time for which this task must not have run before that counts as an outage, in election timeouts. A leader that loses its quorum
+/// for this long ends its term.
+const OUTAGE_TIMEOUTS: u32 = 2;
 
 /// Interval at which a new leader checks whether it has applied an entry of its own term.
 const OWN_TERM_POLL: Duration = Duration::from_millis(20);
@@ -59,6 +63,10 @@ pub(crate) struct ExpiryTask<H> {
     confirming: FuturesUnordered<BoxFuture<'static, Option<Confirmed>>>,
     /// The newest round that has succeeded.
     confirmed: Option<Confirmed>,
+    /// When the newest turn of the task began.
+    ran_at: Instant,
+    /// Whether that turn ended with leases to track. The next one is then due within half an election timeout.
+    is_ticking: bool,
 }
 
 impl<H: Host> ExpiryTask<H> {
@@ -71,16 +79,21 @@ impl<H: Host> ExpiryTask<H> {
             expired_at: Instant::now(),
             confirming: FuturesUnordered::new(),
             confirmed: None,
+            ran_at: Instant::now(),
+            is_ticking: false,
         }
     }
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         loop {
+            self.make_up_for_pause();
             self.take_changes();
             let in_doubt = self.follow_elections();
             self.propose_due().await;
-            let wake = self.next_wake(in_doubt);
+            self.is_ticking = self.shared.state.lock().expiry.has_leases();
+            let tick = (self.is_ticking).then(|| Instant::now() + self.shared.host.election_timeout() / 2);
+            let wake = self.next_wake(in_doubt).into_iter().chain(tick).min();
             tokio::select! {
                 biased;
                 change = poll_fn(|context| self.shared.changes.lock().poll_recv(context)) => match change {
@@ -100,11 +113,31 @@ impl<H: Host> ExpiryTask<H> {
         }
     }
 
+    /// Extends the leases if this process has been frozen, as in a paused container or virtual machine. If all members were, the term
+    /// goes on, so nothing else notices that outage.
+    ///
+    /// No expiry can slip in before this. A lease expires only if its deadline precedes a quorum round, and a later turn of the task
+    /// acts on that round.
+    fn make_up_for_pause(&mut self) {
+        let (now, election_timeout) = (Instant::now(), self.shared.host.election_timeout());
+        let paused = now - std::mem::replace(&mut self.ran_at, now);
+        if self.is_ticking && paused > OUTAGE_TIMEOUTS * election_timeout {
+            warn!(
+                ?paused,
+                "this member did not run for a while; extending all leases by that time"
+            );
+            let expiry = &mut self.shared.state.lock().expiry;
+            expiry.resume_after_pause(now, paused, election_timeout);
+            // With millions of leases, that work must not count as the next pause.
+            self.ran_at = Instant::now();
+        }
+    }
+
     /// Starts or stops tracking deadlines after an election. Returns whether this member leads but has not applied an entry
     /// of its own term. Until then it renews leases and expires none, and every TTL starts afterwards.
     ///
     /// Tracking continues for the whole term, because resetting the deadlines could renew a lease whose expiry is in
-    /// flight. A leader without a quorum ends its term, and the next one restarts every lease.
+    /// flight. A leader without a quorum ends its term, and the next leader extends every lease.
     fn follow_elections(&mut self) -> bool {
         self.leader.borrow_and_update();
         let status = self.shared.host.status();

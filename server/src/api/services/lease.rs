@@ -15,13 +15,14 @@ use kelson_storage::store::outcome::Applied;
 use tokio::sync::oneshot;
 
 use super::{ServiceContext, quota};
-use crate::lease::minimum_ttl;
+use crate::lease::{BATCH_LEASES_MAX, minimum_ttl};
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
 use crate::security::auth::Identity;
 
-/// Maximum number of keepalives in flight on one stream.
-const KEEP_ALIVES_IN_FLIGHT: usize = 64;
+/// Maximum number of keepalives in flight on one stream. After a change of the leader, each may wait for the commit that clears its
+/// checkpoint. A client with many leases must be able to fill that entry, or a slow disk would renew only a few per second.
+const KEEP_ALIVES_IN_FLIGHT: usize = BATCH_LEASES_MAX;
 
 /// Time for which a successful renewal waits for the response before it. Clients put all their leases on one stream, so
 /// one whose revocation awaits apply must not make them give up the others. The shortest TTL is 2 s.

@@ -207,3 +207,20 @@ fn a_slow_clearing_is_not_followed_by_a_checkpoint_at_once() {
     assert!(expiry.idle(now + seconds(4), 10).is_empty());
     assert_eq!(expiry.idle(now + seconds(5), 10), [7]);
 }
+
+#[test]
+fn a_backlog_of_checkpoints_does_not_keep_a_new_lease_from_its_turn() {
+    let (mut expiry, start) = (Expiry::new(Some(seconds(300))), Instant::now());
+    let old = (1..=100).map(|id| (id, 3000)).collect();
+    expiry.become_leader(1, start, old, Vec::new(), EXTENSION);
+    // One checkpoint per second is a twentieth of what these leases call for.
+    for second in 0..1210 {
+        let now = start + seconds(second);
+        if second == 1000 {
+            expiry.granted(0, 3000, now);
+        }
+        let due = expiry.idle(now, 1);
+        expiry.checkpoint(1, &due, now, |_| false);
+    }
+    assert!(expiry.has_checkpoint(0));
+}

@@ -268,8 +268,8 @@ async fn lease_that_is_renewed_within_the_interval_writes_nothing() {
     sleep(SECOND).await;
     cluster.grant(1, 100);
     for _ in 0..10 {
-        sleep(9 * SECOND).await;
         assert_eq!(keep_alive(&cluster, 2, 1).await, Ok(100));
+        sleep(9 * SECOND).await;
     }
     assert_eq!(cluster.checkpoint_entries(), 0);
 }
@@ -279,7 +279,7 @@ async fn overlapping_renewals_clear_a_checkpoint_once() {
     let cluster = Cluster::start_with(3, Some(10 * SECOND));
     sleep(SECOND).await;
     cluster.grant(1, 100);
-    sleep(15 * SECOND).await;
+    sleep(12 * SECOND).await;
     let before = cluster.checkpoint_entries();
     let later = async {
         sleep(Duration::from_millis(50)).await;
@@ -323,4 +323,83 @@ async fn expiry_pauses_for_a_limited_time_while_clients_may_be_cut_off() {
     cluster.set_may_miss_clients(false);
     sleep(SECOND / 2).await;
     assert_eq!(cluster.alive(), 0);
+}
+
+/// Returns three members with the default checkpoint interval, which have a lease of `ttl` seconds with the id 1.
+async fn with_lease(ttl: i64) -> Cluster {
+    let cluster = Cluster::start_with(3, Some(300 * SECOND));
+    sleep(SECOND).await;
+    cluster.grant(1, ttl);
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_change_of_the_leader_adds_at_most_a_step_and_2_s_to_a_lease_that_nobody_renews() {
+    let cluster = with_lease(200).await;
+    for leader in [2, 3, 1, 2] {
+        sleep(19 * SECOND).await;
+        cluster.elect(leader);
+    }
+    sleep(200 * SECOND).await;
+    let life = cluster.lives()[0];
+    let lasted = life.ended.expect("it ended") - life.granted;
+    assert!(
+        (200 * SECOND..(200 + 4 * 7) * SECOND).contains(&lasted),
+        "{lasted:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_was_renewed_restarts_only_once() {
+    let cluster = with_lease(20).await;
+    assert_eq!(keep_alive(&cluster, 1, 1).await, Ok(20));
+    for leader in [2, 3, 1, 2] {
+        sleep(13 * SECOND).await;
+        cluster.elect(leader);
+    }
+    let life = cluster.lives()[0];
+    let lasted = life.ended.expect("it ended") - life.granted;
+    assert!((20 * SECOND..40 * SECOND).contains(&lasted), "{lasted:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_steady_holder_causes_one_checkpoint_and_its_clearing_at_a_new_leader_and_then_nothing() {
+    let cluster = with_lease(30).await;
+    for (leader, entries) in [(2, 0), (3, 3)] {
+        for _ in 0..50 {
+            assert_eq!(keep_alive(&cluster, 2, 1).await, Ok(30));
+            sleep(9 * SECOND).await;
+        }
+        assert_eq!(cluster.checkpoint_entries(), entries);
+        assert_eq!(keep_alive(&cluster, 2, 1).await, Ok(30));
+        cluster.elect(leader);
+        sleep(9 * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_checkpoint_leaves_a_holder_time_to_find_the_new_leader() {
+    let cluster = with_lease(12).await;
+    sleep(SECOND * 23 / 2).await;
+    cluster.elect(2);
+    sleep(5 * SECOND).await;
+    assert_eq!(keep_alive(&cluster, 2, 1).await, Ok(12));
+}
+
+/// A jump of the paused clock is what a process sees when it continues after a freeze.
+#[tokio::test(start_paused = true)]
+async fn a_freeze_of_all_members_does_not_count_against_a_lease_but_a_short_stall_does() {
+    // The TTL, the length of the freeze after 2 s, and for how long the lease must last. All are in seconds.
+    for (ttl, frozen, expected) in [(20, 60, 81), (3, 60, 66), (20, 1, 20)] {
+        let cluster = with_lease(ttl).await;
+        sleep(2 * SECOND).await;
+        tokio::time::advance(frozen * SECOND).await;
+        sleep(30 * SECOND).await;
+        let life = cluster.lives()[0];
+        let lasted = life.ended.expect("it ended") - life.granted;
+        assert!(
+            (expected * SECOND..(expected + 1) * SECOND).contains(&lasted),
+            "{lasted:?}"
+        );
+    }
 }
