@@ -20,6 +20,12 @@ const LATE_AFTER: Duration = Duration::from_millis(250);
 /// Number of steps after which the search for a clique gives up and assumes one. No cluster of 9 voters needs more.
 const CLIQUE_STEPS_MAX: u32 = 1000;
 
+/// Returns the silence after which a member with `election_timeout` takes a direction of a link for down. It allows for a round trip of
+/// an election timeout.
+pub(crate) fn link_timeout(election_timeout: Duration) -> Duration {
+    EXCHANGE_EVERY + election_timeout * 3 / 2
+}
+
 /// A link that works in only one direction: `from` can dial `to`, and `to` cannot dial `from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -61,9 +67,8 @@ impl Links {
         }
     }
 
-    /// Returns the silence after which a direction is down. It allows for a round trip of an election timeout.
     fn timeout(&self) -> Duration {
-        EXCHANGE_EVERY + self.election_timeout * 3 / 2
+        link_timeout(self.election_timeout)
     }
 
     fn up(&self, series: Option<Series>, now: Instant) -> Option<Series> {

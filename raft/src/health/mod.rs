@@ -28,8 +28,8 @@ pub(crate) use self::disk::{Activity, DiskMonitor, SLOW_FSYNC};
 pub use self::disk::{DiskPart, Stall};
 pub(crate) use self::elections::Elections;
 pub use self::elections::{Election, ElectionReason};
-pub(crate) use self::links::EXCHANGE_EVERY;
 pub use self::links::OneWayLink;
+pub(crate) use self::links::{EXCHANGE_EVERY, link_timeout};
 use self::links::{Links, has_clique};
 pub(crate) use self::report::{Report, ReportExtension};
 use crate::config::LeaderPriority;
@@ -99,6 +99,8 @@ pub(crate) struct Health {
     members: MembershipNow,
     admission: Box<dyn Fn() -> Admission + Send + Sync>,
     pub(crate) election_timeout: Duration,
+    /// The `--heartbeat-interval` that this member reports.
+    pub(crate) heartbeat_interval: Option<Duration>,
     pub(crate) disk: Arc<DiskMonitor>,
     pub(crate) elections: Elections,
     pub(crate) delivery: DeliveryFaults,
@@ -133,6 +135,7 @@ impl Health {
             members,
             admission: Box::new(admission),
             election_timeout,
+            heartbeat_interval: None,
             disk,
             elections: Elections::default(),
             delivery: DeliveryFaults::default(),
@@ -217,6 +220,10 @@ impl Health {
         report.leader_priority = self.priority_of(self.id).number();
         report.is_pacing = self.paced_appends.get() > 0;
         report.has_replica_flag = self.has_replica_flag;
+        report.heartbeat_interval = self
+            .heartbeat_interval
+            .map(|interval| interval.as_micros() as u64);
+        report.election_timeout = Some(self.election_timeout.as_micros() as u64);
         report.is_in_doubt = admission.is_in_doubt;
         report.cannot_send_entries = self.delivery.failed_in.borrow().is_some();
         report.lagging_followers = self.lagging_followers.lock().clone();
@@ -300,6 +307,15 @@ impl Health {
             return None;
         }
         stalled.first().map(|(peer, _)| *peer)
+    }
+
+    /// Returns the shortest heartbeat interval among the peers that respond.
+    pub(crate) fn shortest_peer_heartbeat(&self) -> Option<Duration> {
+        let links = self.links.lock();
+        let intervals = links
+            .outbound(Instant::now())
+            .filter_map(|(_, report)| report?.heartbeat_interval);
+        intervals.min().map(Duration::from_micros)
     }
 
     /// Returns the longest round trip to a voter that responds.

@@ -95,6 +95,12 @@ pub(crate) struct Report {
     /// Whether it runs with `--replica`.
     #[prost(bool, tag = "26")]
     pub(crate) has_replica_flag: bool,
+    /// Its `--heartbeat-interval`. Releases before 0.7.0 send none.
+    #[prost(uint64, optional, tag = "27")]
+    pub(crate) heartbeat_interval: Option<u64>,
+    /// Its `--election-timeout`. Releases before 0.7.0 send none.
+    #[prost(uint64, optional, tag = "28")]
+    pub(crate) election_timeout: Option<u64>,
     /// How close its database is to filling its volume. Releases before 0.6.0 send none.
     #[prost(enumeration = "Pressure", tag = "30")]
     pub(crate) space_pressure: i32,

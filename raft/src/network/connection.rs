@@ -24,6 +24,10 @@ use crate::quarantine::Quarantine;
 /// hung receiver from holding back the sender's log.
 pub(crate) const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 
+/// Time between two acknowledgements on an accepted connection. It must not follow this member's timers, because the dialer judges
+/// silence by its own, which may be shorter.
+const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(500);
+
 /// The body of a `SnapshotProgress` frame whose sender waits for bytes, and has received none since its last such frame. The body is
 /// otherwise empty. Releases before 0.6.0 neither send nor read it.
 pub(crate) const SNAPSHOT_STARVED: &[u8] = &[1];
@@ -56,10 +60,19 @@ pub(crate) struct PeerContext {
 }
 
 impl PeerContext {
-    /// Returns the ticks at which a standing connection is checked, every half election timeout of at least 1 s. Those of
-    /// all connections coincide, so that an idle member wakes once for them.
+    /// Returns the ticks at which this member checks a standing connection that it has dialed: every half election timeout, and at
+    /// most as often as peers acknowledge.
     pub(crate) fn keepalive_ticks(&self) -> Interval {
-        let period = self.health.election_timeout.max(Duration::from_secs(1)) / 2;
+        self.ticks(ACKNOWLEDGE_EVERY.max(self.health.election_timeout / 2))
+    }
+
+    /// Returns the ticks at which this member shows the dialer of a standing connection that its bytes arrive.
+    pub(crate) fn acknowledgement_ticks(&self) -> Interval {
+        self.ticks(ACKNOWLEDGE_EVERY)
+    }
+
+    /// The ticks of all connections coincide, so that an idle member wakes once for them.
+    fn ticks(&self, period: Duration) -> Interval {
         let mut ticks = tokio::time::interval_at(self.started, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         ticks

@@ -390,6 +390,7 @@ fn peer_context(
     };
     let disk = log.log.disk().clone();
     let mut health = Health::new(config.id, config.election_timeout, disk, membership, admission);
+    health.heartbeat_interval = Some(config.heartbeat);
     health.has_replica_flag = base.options.has_replica_flag;
     health.set_priority(base.options.leader_priority);
     Arc::new(PeerContext {

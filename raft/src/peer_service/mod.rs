@@ -112,7 +112,9 @@ impl PeerService {
                 io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the peer's hello")
             })??;
         let extras = HelloExtras::of(&hello.body);
-        let ticks = extras.has_keepalives.then(|| self.context.keepalive_ticks());
+        let ticks = extras
+            .has_keepalives
+            .then(|| self.context.acknowledgement_ticks());
         let (hello, extension) = hello.hello()?;
         let mut own = peer::HelloExtension {
             feature_level_max: FeatureLevel::MAX.number(),

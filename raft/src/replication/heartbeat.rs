@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
 use kelson_storage::revision::LogPosition;
@@ -15,7 +16,7 @@ use kelson_storage::{cover, mutant};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendError, VoteRequest};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 use super::Network;
 use super::append::append_result;
@@ -28,6 +29,9 @@ use crate::network::session::Response;
 use crate::server_watch::ServerWatch;
 use crate::state_machine::Raft;
 use crate::type_config::{StoredMembership, Vote, log_id};
+
+/// Shortest time between two heartbeats, which is the resolution of the timer.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Sends heartbeats whenever this member leads.
 pub(crate) struct Heartbeats {
@@ -96,15 +100,18 @@ impl Heartbeats {
     /// Sends the heartbeats of `vote` for as long as openraft leads.
     async fn lead(&self, vote: Vote) {
         let context = &self.network.context;
-        let interval = self.interval.max(Duration::from_millis(1));
+        let interval = self.interval.max(INTERVAL_MIN);
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut followers = Followers::new(interval, context.health.election_timeout);
         let mut in_flight = FuturesUnordered::new();
+        // A follower judges the leader's silence by its own timers. If those are shorter, it needs heartbeats between the ticks.
+        let (mut shorter_interval, mut sent_at) = (None::<Duration>, Instant::now());
         let metrics = self.raft.server_metrics();
         self.network.tenure.begin();
         context.health.delivery.failed_in.send_replace(None);
         loop {
+            let extra_at = shorter_interval.map(|shorter| sent_at + shorter);
             let is_tick = tokio::select! {
                 biased;
                 Some((sent, response)) = in_flight.next() => {
@@ -118,6 +125,7 @@ impl Heartbeats {
                 }
                 _ = ticks.tick() => true,
                 () = self.network.tenure.heartbeat_requested() => false,
+                Some(()) = OptionFuture::from(extra_at.map(sleep_until)) => false,
             };
             let members = {
                 let server = metrics.borrow_watched();
@@ -129,7 +137,12 @@ impl Heartbeats {
             if is_tick {
                 followers.tick(self.progress(&vote, &members));
                 self.publish(&vote, &followers);
+                let shortest = context.health.shortest_peer_heartbeat();
+                shorter_interval = shortest
+                    .map(|peers| peers.max(INTERVAL_MIN))
+                    .filter(|peers| *peers < interval);
             }
+            sent_at = Instant::now();
             for (&peer, _) in members.nodes().filter(|(id, _)| **id != context.id) {
                 let sent = Sent {
                     peer,

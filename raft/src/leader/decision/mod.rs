@@ -16,7 +16,7 @@ use kelson_storage::mutant;
 use crate::config::LeaderPriority;
 use crate::election::tenure::Contact;
 use crate::health::ElectionReason::{self, DiskSlow, DiskStalled, PartialPartition, Priority};
-use crate::health::{DiskPart, EXCHANGE_EVERY, Report, SLOW_FSYNC, Stall};
+use crate::health::{DiskPart, EXCHANGE_EVERY, Report, SLOW_FSYNC, Stall, link_timeout};
 
 /// Factor by which a successor's disk must be faster. It keeps the leader in place when all disks are slow.
 const FASTER_FACTOR: u32 = 4;
@@ -98,7 +98,7 @@ pub(super) fn decide(facts: &Facts) -> Decision {
         (Some((target, age)), _) if age >= facts.election_timeout.mul_f32(TRANSFER_TIMEOUTS) => {
             Decision::StepDown(target, Failure::TransferFailed)
         }
-        (None, Some((voter, reason))) if voter.better_for >= facts.wait(reason) => {
+        (None, Some((voter, reason))) if voter.better_for >= facts.wait(voter, reason) => {
             if voter.has_caught_up {
                 Decision::Transfer(voter.id, reason)
             } else {
@@ -141,7 +141,7 @@ impl Facts {
                 // The leader's own disk may be the reason to give way, so it sets no standard here.
                 _ => priority_if_fit(&Report::default(), report),
             };
-            let is_due = voter.better_for >= self.wait(reason);
+            let is_due = voter.better_for >= self.wait(voter, reason);
             let health = (voter.has_caught_up, self.reach(report), reason != Priority);
             Some((
                 (health, priority, is_due, Reverse(report.wal_delay)),
@@ -202,8 +202,8 @@ impl Facts {
             && (!is_slow(peer) || is_slow(&self.own))
     }
 
-    /// Returns for how long a voter must have the advantage `reason` before it gets the leadership.
-    fn wait(&self, reason: ElectionReason) -> Duration {
+    /// Returns for how long `voter` must have the advantage `reason` before it gets the leadership.
+    fn wait(&self, voter: &Voter, reason: ElectionReason) -> Duration {
         // Links come and go one at a time, up to an exchange apart, when a member starts or stops.
         let settled = EXCHANGE_EVERY + self.election_timeout.max(EXCHANGE_EVERY);
         match reason {
@@ -212,8 +212,17 @@ impl Facts {
             // Mutant: priority undoes an operator's choice immediately.
             Priority if self.is_chosen && !mutant!("priority-undoes-move") => Duration::MAX,
             Priority => PRIORITY_WAIT + backoff(self.recent_changes).min(PRIORITY_BACKOFF_MAX),
+            PartialPartition => settled + self.later_notice_of(voter),
             _ => settled,
         }
+    }
+
+    /// Returns how much later than the leader `voter` notices that a link is down, because it has longer timers. Until then it still counts
+    /// a member that has fallen silent for all, and only seems to have more links.
+    fn later_notice_of(&self, voter: &Voter) -> Duration {
+        let reported = voter.report.as_ref().and_then(|report| report.election_timeout);
+        let theirs = reported.map_or(self.election_timeout, Duration::from_micros);
+        link_timeout(theirs).saturating_sub(link_timeout(self.election_timeout))
     }
 }
 
