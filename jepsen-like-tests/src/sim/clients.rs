@@ -18,9 +18,8 @@ use crate::history::{
 
 /// Pause of a client that finds no member running.
 const NOBODY_PAUSE: Duration = Duration::from_millis(50);
-/// Seconds that leases are granted for: no less than the minimum of a member whose timers run at half speed, and longer
-/// than some runs.
-const LEASE_TTLS: [i64; 5] = [6, 6, 7, 10, 3600];
+/// Seconds that leases are granted for. Some leases outlast several leaders, and some the run.
+const LEASE_TTLS: [i64; 5] = [6, 7, 10, 25, 3600];
 /// Leases by client: an id is granted once, so that a lease found is always the same lease.
 const LEASES_PER_CLIENT: u64 = 100_000;
 
@@ -271,7 +270,8 @@ impl Client {
                 let own = u64::from(self.number) * LEASES_PER_CLIENT + self.leases;
                 Request::LeaseGrant(LeaseGrant {
                     id: own as i64,
-                    ttl: LEASE_TTLS[self.random.place(LEASE_TTLS.len())],
+                    // No less than the minimum of the member with the longest timers, which would raise it.
+                    ttl: LEASE_TTLS[self.random.place(LEASE_TTLS.len())] * i64::from(self.plan.patience()),
                 })
             }
             3..7 => Request::LeaseKeepAlive(LeaseId { id, keys: false }),

@@ -47,9 +47,6 @@ const REVIVAL_MILLIS: u64 = 2000;
 /// Time between progress replies of quiet watchers. Far less than the daemon's, so that runs see some.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time without a renewal after which a lease gets a checkpoint. Far less than the daemon's, so that runs see some.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
-
 /// Part of the error with which a member on a wiped or reverted disk must stop.
 const REFUSAL: &str = "has already been bootstrapped";
 
@@ -447,7 +444,8 @@ impl Cluster {
         let config = self.config(member);
         let options = WatchOptions::new(PROGRESS_INTERVAL, config.max_request_bytes);
         let (hub, watching) = WatchHub::start(node.clone(), options);
-        let (leases, expiring) = LeaseKeeper::start_with(node.clone(), Some(CHECKPOINT_INTERVAL));
+        let checkpoint_interval = self.inner.plan.lease_checkpoint_interval();
+        let (leases, expiring) = LeaseKeeper::start_with(node.clone(), Some(checkpoint_interval));
         let limits = Limits {
             max_request_bytes: config.max_request_bytes,
             max_txn_ops: 128,
@@ -733,9 +731,8 @@ impl Cluster {
 
     fn config(&self, member: u64) -> NodeConfig {
         let plan = &self.inner.plan;
-        let rate = plan.clock_rates[(member as usize - 1) % plan.clock_rates.len()];
         let has_moved = self.slot(member).lock().has_moved;
-        let election_timeout = plan.election_timeout * 100 / u32::try_from(rate).expect("a rate is small");
+        let election_timeout = plan.election_timeout_of(member);
         let bootstrap = (1..=plan.members).map(|id| BootstrapMember {
             id,
             peer_urls: vec![url_of(id)],

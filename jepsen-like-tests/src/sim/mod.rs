@@ -30,6 +30,7 @@ mod disk;
 mod elections;
 pub mod flood;
 mod held_responses;
+mod holders;
 mod incidents;
 mod invariants;
 mod judge;
@@ -242,7 +243,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         cluster.heal();
         violation = lost_disk::expect_refusal(&cluster).await.err();
         if plan.changes_members() {
-            match tokio::time::timeout(LAST_CHANGE, reported_changes).await {
+            match tokio::time::timeout(LAST_CHANGE * plan.patience(), reported_changes).await {
                 Ok(Ok(done)) => changes = done,
                 _ => {
                     violation = Some(format!(
@@ -257,7 +258,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
             violation = converge(&cluster).await.err();
         }
         // Streams have as long to show everything.
-        tokio::time::sleep(LAST_EVENTS).await;
+        tokio::time::sleep(LAST_EVENTS * plan.patience()).await;
         if violation.is_none() && plan.duration > STABLE_FOR {
             violation = stability::check(&cluster, STABLE_FOR).await.err();
         }
@@ -268,7 +269,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     let history = recorder.history();
     let (mut coverage, mut checked_periods) = (Tally::default(), 0);
     if violation.is_none() && panicked().is_none() {
-        let (verdict, tried) = judge::judge(&history);
+        let (verdict, tried) = judge::judge(&history, &plan);
         let (available, checked) = availability::check(&history.operations(), &run);
         violation = verdict.and(judge::accept("availability", &available)).err();
         checked_periods = checked;
@@ -311,7 +312,8 @@ fn count(history: &History) -> (u64, u64, u64) {
 
 /// Waits until every member serves linearizable reads and all have applied the same; then compares all they hold.
 async fn converge(cluster: &Cluster) -> Result<(), String> {
-    let deadline = Instant::now() + CONVERGENCE;
+    let limit = CONVERGENCE * cluster.inner.plan.patience();
+    let deadline = Instant::now() + limit;
     let mut state = String::new();
     while Instant::now() < deadline {
         tokio::time::sleep(AGREEMENT_EVERY).await;
@@ -320,9 +322,7 @@ async fn converge(cluster: &Cluster) -> Result<(), String> {
             return last_reads(cluster, deadline).await;
         }
     }
-    Err(format!(
-        "no agreement {CONVERGENCE:?} after the last fault: {state}"
-    ))
+    Err(format!("no agreement {limit:?} after the last fault: {state}"))
 }
 
 /// Whether all members stand at the same place, and if so whether they hold the same there.

@@ -321,6 +321,40 @@ impl Plan {
         self
     }
 
+    /// Gives each member of some plans an election timeout of 1, 2 or 5 s, as when an operator raises the timers one member at a time. Plans
+    /// whose bounds assume the default timers stay as they are.
+    #[must_use]
+    pub fn with_drawn_timers(mut self) -> Self {
+        let mut random = chance(self.seed, "timers");
+        if !self.has_lasting_faults()
+            && self.election_timeout == Duration::from_secs(1)
+            && random.chance(1, 2)
+        {
+            self.clock_rates.fill_with(|| [100, 100, 50, 20][random.place(4)]);
+        }
+        self
+    }
+
+    /// Returns the election timeout of `member`.
+    pub(super) fn election_timeout_of(&self, member: u64) -> Duration {
+        let rate = self.clock_rates[(member as usize - 1) % self.clock_rates.len()];
+        self.election_timeout * 100 / u32::try_from(rate).expect("a rate is small")
+    }
+
+    /// Returns the factor by which the bounds on recovery grow. They hold as they are for election timeouts of up to 4 s.
+    pub(super) fn patience(&self) -> u32 {
+        let longest = (1..=self.members)
+            .map(|member| self.election_timeout_of(member))
+            .max();
+        (longest.unwrap_or_default().as_secs_f64() / 4.0).ceil().max(1.0) as u32
+    }
+
+    /// Returns the members' `--lease-checkpoint-interval`. A short one lets checkpoints meet renewals, and the default lets a renewed
+    /// lease go without them.
+    pub fn lease_checkpoint_interval(&self) -> Duration {
+        Duration::from_secs([2, 2, 300][chance(self.seed, "lease-checkpoints").place(3)])
+    }
+
     /// Returns the ids of the replicas, which follow those of the founding members.
     pub fn replica_ids(&self) -> std::ops::RangeInclusive<u64> {
         self.members + 1..=self.members + self.replicas

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::blocking::Stalls;
 use super::clients::ask;
 use super::cluster::{Cluster, Death};
+use super::holders::Holders;
 use super::invariants::Invariants;
 use super::network::{LinkQuality, SimNetwork};
 use super::operator::on_member;
@@ -239,6 +240,24 @@ impl Script {
     pub async fn grant(&self, member: u64, ttl: i64) {
         let grant = Request::LeaseGrant(LeaseGrant { id: 0, ttl });
         self.call(member, grant).await.expect("the grant succeeds");
+    }
+
+    /// Grants `count` leases of `ttl` seconds through `member`, and renews them as etcd's Go client does while `action` runs. Returns the
+    /// longest time for which any lease went without an acknowledged renewal. No lease may expire.
+    pub async fn hold_leases(
+        &self,
+        member: u64,
+        count: i64,
+        ttl: i64,
+        action: impl Future<Output = ()>,
+    ) -> Duration {
+        let mut holders = Holders::grant(&self.cluster, member, count, ttl).await;
+        tokio::select! {
+            biased;
+            () = action => {}
+            () = holders.renew() => {}
+        }
+        holders.longest_wait()
     }
 
     /// Whether the state of `member`, which must be running, holds a lease.

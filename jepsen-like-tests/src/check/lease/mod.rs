@@ -7,9 +7,9 @@
 //! An expiry is a revision in the timeline that `order` builds, which gives the earliest and the latest time
 //! of each revision. `order` also checks that this one revision deletes all keys of the lease.
 //!
-//! A new leader may restart the TTL of every lease. The checker allows the same extension after any fault,
-//! because the fault may have stopped the leader's timer. It skips a lease if no grant of that lease was
-//! acknowledged.
+//! A new leader may restart the TTL of every lease. If the members write checkpoints, only the first new leader after a renewal
+//! may. The checker allows the same extension after any fault, because the fault may have stopped the leader's timer. It skips a
+//! lease if no grant of that lease was acknowledged.
 
 mod bounds;
 #[cfg(test)]
@@ -73,11 +73,21 @@ impl Life<'_> {
 
 /// Checks all leases.
 pub fn check(evidence: &Evidence<'_>, timeline: Option<&Timeline>, limits: &Limits) -> Verdict {
+    check_with(evidence, timeline, limits, None)
+}
+
+/// As [`check`], for members that write a checkpoint of each inherited lease after every `checkpoint_step`, in nanoseconds.
+pub(crate) fn check_with(
+    evidence: &Evidence<'_>,
+    timeline: Option<&Timeline>,
+    limits: &Limits,
+    checkpoint_step: Option<u64>,
+) -> Verdict {
     let Some(timeline) = timeline else {
         return Verdict::Invalid("order found no history to judge leases by".to_owned());
     };
     let lives = lives(evidence, timeline);
-    let unrest = Unrest::find(evidence);
+    let unrest = Unrest::find(evidence, checkpoint_step);
     let mut findings = Vec::new();
     for life in lives.values().flatten() {
         findings.extend(check_end(life, timeline, &unrest, limits));
