@@ -89,6 +89,12 @@ impl LeaderEvidence {
         })
     }
 
+    /// Returns when the last message from a leader arrived, if that leader is `leader`.
+    pub(crate) fn heard_from(&self, leader: u64) -> Option<Instant> {
+        let heard = self.heard()?;
+        (heard.leader == leader).then_some(heard.at)
+    }
+
     /// Returns the last message from a leader.
     pub(super) fn heard(&self) -> Option<Heard> {
         *self.heard.lock()

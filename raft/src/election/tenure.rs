@@ -92,6 +92,23 @@ impl Tenure {
             .is_some_and(|(_, arrived)| arrived.elapsed() < period)
     }
 
+    /// Returns the latest time since which a quorum of `voters` has responded to a heartbeat. The leader `own` responds `now`.
+    pub(crate) fn last_quorum_response(
+        &self,
+        own: u64,
+        voters: impl Iterator<Item = u64>,
+        now: Instant,
+    ) -> Option<Instant> {
+        let accepted = self.accepted.borrow();
+        let response_of = |voter| match voter == own {
+            true => Some(now),
+            false => accepted.get(&voter).map(|(_, arrived)| *arrived),
+        };
+        let mut responses: Vec<_> = voters.map(response_of).collect();
+        responses.sort_unstable();
+        responses[responses.len().checked_sub(1)? / 2]
+    }
+
     /// Ends this member's leadership in `term`, in favor of `successor`.
     pub(crate) fn step_down(&self, term: u64, successor: u64) {
         self.step_down_to(term, Vote::new(term.saturating_add(1), successor));

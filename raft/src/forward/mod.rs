@@ -6,8 +6,9 @@
 //! duplicate commands. It also enforces the request deadlines.
 //!
 //! The requests wait in three queues: commands in [`crate::pending`], linearizable reads in [`reads`], and
-//! lease calls in [`calls`].
+//! lease calls in [`calls`]. [`ability`] decides whether this member can serve them at all.
 
+pub(crate) mod ability;
 mod calls;
 mod losses;
 mod reads;
@@ -30,12 +31,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use self::ability::{Ability, Inability, Signs};
 use self::calls::LeaderCalls;
 use self::losses::Losses;
 use self::reads::ReadQueue;
 use crate::codec::vote_message;
 use crate::election::evidence::LeaderEvidence;
 use crate::election::leadership::{Leadership, LeadershipHistory};
+use crate::election::tenure::Tenure;
 use crate::error::{LeaderCallError, ProposeError, ReadIndexError};
 use crate::leader::batcher::Batcher;
 use crate::leader::read_index::LeaderReads;
@@ -46,7 +49,7 @@ use crate::network::frame::{Frame, Kind};
 use crate::network::session::{Session, ended};
 use crate::pending::PendingProposals;
 use crate::stopwatch::Stopwatch;
-use crate::type_config::{LogId, log_id};
+use crate::type_config::{LogId, log_id, voters_of};
 use crate::vote_state::VoteState;
 
 /// Interval between two checks of the request deadlines.
@@ -68,6 +71,9 @@ pub(crate) struct Forwarder {
     reads: Mutex<ReadQueue>,
     calls: Mutex<LeaderCalls>,
     losses: Mutex<Losses>,
+    ability: Mutex<Ability>,
+    /// Whether this member is unable to serve.
+    pub(crate) inability: watch::Receiver<Option<Inability>>,
     wake: Notify,
     vote_state: Arc<VoteState>,
     context: Arc<PeerContext>,
@@ -108,12 +114,18 @@ pub(crate) struct Watched {
     pub(crate) applied: watch::Receiver<(Option<LogPosition>, u64)>,
     pub(crate) log: LogStorage,
     pub(crate) evidence: Arc<LeaderEvidence>,
+    pub(crate) tenure: Arc<Tenure>,
 }
 
 impl Forwarder {
     /// Creates a forwarder with empty queues of reads and calls.
     pub(crate) fn new(parts: ForwarderParts) -> Self {
+        let (state, inability) = watch::channel(None);
+        let sweeps = parts.election_timeout.div_duration_f64(SWEEP_EVERY).ceil() as u32;
         Self {
+            // A heartbeat may be just late for one sweep.
+            ability: Mutex::new(Ability::new(sweeps.max(2), state)),
+            inability,
             pending: parts.pending,
             reads: Mutex::new(ReadQueue::default()),
             calls: Mutex::new(LeaderCalls::default()),
@@ -233,11 +245,16 @@ impl Forwarder {
     pub(crate) async fn run(&self, mut watched: Watched) {
         let mut sweep = tokio::time::interval(SWEEP_EVERY);
         sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut followed = Leadership::default();
         // Every wait below returns at once when the sender is gone, as after a panic of openraft's core.
         while watched.leadership.has_changed().is_ok() {
             let leadership = *watched.leadership.borrow_and_update();
             self.begin_again();
             self.report_losses(&watched, false);
+            if std::mem::replace(&mut followed, leadership) != leadership && leadership.leader != 0 {
+                let has_stalled = || self.context.health.has_stalled();
+                self.ability.lock().leader_found(has_stalled, Instant::now());
+            }
             if leadership.leader == 0 {
                 self.wait_for_leader(&mut watched, &mut sweep).await;
             } else if leadership.leader == self.context.id {
@@ -467,12 +484,49 @@ impl Forwarder {
         self.reads.lock().applied(applied);
     }
 
+    /// Returns when this member last had contact with `leader`, in a way that lets it serve. If it is the leader, that is contact with a quorum.
+    fn last_contact(&self, watched: &Watched, leader: u64, now: Instant) -> Option<Instant> {
+        let context = &self.context;
+        if leader == context.id {
+            return (watched.tenure).last_quorum_response(
+                leader,
+                voters_of(&context.directory.members()),
+                now,
+            );
+        }
+        // Heartbeats can still arrive when requests no longer reach the leader.
+        let heard_at = watched.evidence.heard_from(leader)?;
+        let is_reachable = context.links.to(leader).forward.session().is_some();
+        is_reachable.then_some(heard_at)
+    }
+
+    /// Decides whether this member is unable to serve. A leader that lacks a quorum tells the followers that it still reaches.
+    fn judge_ability(&self, watched: &Watched, applied: u64, now: Instant) {
+        let (leadership, health) = (*watched.leadership.borrow(), &self.context.health);
+        let own_commit = self.vote_state.committed().map_or(0, |id| id.index());
+        let signs = Signs {
+            contact: self.last_contact(watched, leadership.leader, now),
+            has_leader_lost_quorum: health.reports_lost_quorum(leadership.leader, leadership.term),
+            applied,
+            committed: watched.evidence.leader_commit().max(own_commit),
+        };
+        let mut ability = self.ability.lock();
+        ability.sweep(signs, || health.has_stalled(), now);
+        // The report outlasts a step-down. Its followers would otherwise take the last heartbeat for a recovery.
+        if !ability.lacks_contact() {
+            health.set_lost_quorum(None);
+        } else if leadership.leader == self.context.id {
+            health.set_lost_quorum(Some(leadership.term));
+        }
+    }
+
     /// Looks at all deadlines. Returns whether what was sent seems to be lost.
     fn sweep(&self, watched: &Watched) -> bool {
         let now = Instant::now();
         let timeout = self.request_timeout;
         let history = watched.history.lock().clone();
         let applied = watched.applied.borrow().0.map(|at| at.index);
+        self.judge_ability(watched, applied.unwrap_or(0), now);
         let is_applying = watched.log.last_index() > applied;
         let stuck = {
             let mut pending = self.pending.lock();

@@ -91,6 +91,7 @@ pub(crate) struct Urgent {
     is_in_quorum: bool,
     reach: u32,
     leader_priority: i32,
+    lost_quorum_in: Option<u64>,
 }
 
 /// This member's health, and the newest report of each peer.
@@ -114,6 +115,8 @@ pub(crate) struct Health {
     pub(crate) lagging_followers: Mutex<Vec<u64>>,
     links: Mutex<Links>,
     certificate_expiry: Mutex<Option<i64>>,
+    /// The term that this member leads without contact with a quorum.
+    lost_quorum_in: Mutex<Option<u64>>,
     urgent: watch::Sender<Urgent>,
     /// Whether this member leads and is about to give way, because it does not serve all that another would.
     is_giving_way: AtomicBool,
@@ -145,6 +148,7 @@ impl Health {
             lagging_followers: Mutex::default(),
             links: Mutex::new(Links::new(election_timeout)),
             certificate_expiry: Mutex::default(),
+            lost_quorum_in: Mutex::default(),
             urgent: watch::Sender::default(),
             is_giving_way: AtomicBool::new(false),
             leader_priority: AtomicI32::new(0),
@@ -195,6 +199,21 @@ impl Health {
         *self.certificate_expiry.lock() = expiry;
     }
 
+    /// Sets the term that this member leads without contact with a quorum. A change is sent to the peers immediately.
+    pub(crate) fn set_lost_quorum(&self, term: Option<u64>) {
+        let before = std::mem::replace(&mut *self.lost_quorum_in.lock(), term);
+        if before != term {
+            self.publish();
+        }
+    }
+
+    /// Whether `leader` reports that it has no contact with a quorum in `term`.
+    pub(crate) fn reports_lost_quorum(&self, leader: u64, term: u64) -> bool {
+        let links = self.links.lock();
+        let report = links.report_of(leader, Instant::now());
+        report.is_some_and(|(report, _)| report.lost_quorum_in == Some(term))
+    }
+
     /// Sets the priority that this member reports.
     pub(crate) fn set_priority(&self, priority: LeaderPriority) {
         self.leader_priority.store(priority.number(), Ordering::Relaxed);
@@ -216,6 +235,7 @@ impl Health {
         let mut report = Report::of_disk(&self.disk.state(self.election_timeout, now));
         (report.elected_in, report.election_reason) = self.elections.newest_of(self.id);
         report.certificate_expiry = *self.certificate_expiry.lock();
+        report.lost_quorum_in = *self.lost_quorum_in.lock();
         report.is_healthy = admission.is_admitted && report.stall().is_none();
         report.leader_priority = self.priority_of(self.id).number();
         report.is_pacing = self.paced_appends.get() > 0;
@@ -275,6 +295,7 @@ impl Health {
             is_in_quorum: report.is_in_quorum,
             reach: report.reach,
             leader_priority: report.leader_priority,
+            lost_quorum_in: report.lost_quorum_in,
         };
         self.urgent
             .send_if_modified(|sent| std::mem::replace(sent, urgent) != *sent);

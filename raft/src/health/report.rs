@@ -101,6 +101,9 @@ pub(crate) struct Report {
     /// Its `--election-timeout`. Releases before 0.7.0 send none.
     #[prost(uint64, optional, tag = "28")]
     pub(crate) election_timeout: Option<u64>,
+    /// The term that it leads, if no quorum has accepted its heartbeats for an election timeout. Releases before 0.7.0 send none.
+    #[prost(uint64, optional, tag = "29")]
+    pub(crate) lost_quorum_in: Option<u64>,
     /// How close its database is to filling its volume. Releases before 0.6.0 send none.
     #[prost(enumeration = "Pressure", tag = "30")]
     pub(crate) space_pressure: i32,

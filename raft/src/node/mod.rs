@@ -63,6 +63,7 @@ use crate::state_machine::storage_thread::StorageThread;
 use crate::stopwatch::Stopwatch;
 
 pub use self::conversion::StorageStatus;
+pub use crate::forward::ability::{Inability, InabilityCause};
 pub use crate::leader::service::LeaderService;
 pub use crate::network::bulletin::Bulletin;
 pub use crate::network::peer_status::PeerStatus;
@@ -362,6 +363,16 @@ impl Node {
     /// has taken over. No lease should expire meanwhile.
     pub fn may_miss_clients(&self) -> bool {
         self.inner.health.may_miss_clients()
+    }
+
+    /// Returns why and since when this member cannot serve writes and linearizable reads; `None` if it can.
+    pub fn inability(&self) -> Option<Inability> {
+        *self.inner.forwarder.inability.borrow()
+    }
+
+    /// Returns a receiver of [`Node::inability`] that wakes when it changes.
+    pub fn inability_changes(&self) -> watch::Receiver<Option<Inability>> {
+        self.inner.forwarder.inability.clone()
     }
 
     /// Returns a receiver of `(leader, term)` that wakes when either changes.

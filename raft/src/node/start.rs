@@ -755,6 +755,7 @@ fn start_forwarder(
         applied: state.applied.clone(),
         log: log.log.clone(),
         evidence: consensus.evidence.clone(),
+        tenure: consensus.network.tenure.clone(),
     };
     let running = forwarder.clone();
     base.tasks

@@ -53,6 +53,8 @@ pub(crate) struct LaterSettings {
     pub(crate) has_replica_flag: bool,
     /// `--fairness=false`.
     pub(crate) is_fairness_off: bool,
+    /// `--client-failover=false`.
+    pub(crate) is_failover_off: bool,
     pub(crate) discovery: Option<Discovery>,
     pub(crate) self_add: Option<SelfAdd>,
     /// `--restored`.
@@ -90,6 +92,7 @@ impl LaterSettings {
             leader_priority: validate::leader_priority(values)?,
             archive: ArchiveSettings::of(values)?,
             is_fairness_off: !values.bool("fairness"),
+            is_failover_off: !values.bool("client-failover"),
             discovery: Discovery::of(values, config, notes)?,
             self_add: SelfAdd::of(values, config)?,
             traces: TraceSettings::of(values, &config.name, notes)?,

@@ -13,6 +13,10 @@ use kelson_storage::mutant;
 
 use crate::lease::LeaseError;
 
+/// The text of the one error after which etcd's Go client sends a write again. It promises that the call has had no effect. Source:
+/// `isSafeRetryMutableRPC` in etcd's `client/v3/retry.go`.
+pub(crate) const NO_CONNECTION: &str = "there is no connection available";
+
 /// A gRPC status code (<https://grpc.github.io/grpc/core/md_doc_statuscodes.html>); the number is the wire's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
@@ -278,11 +282,12 @@ impl ClientError {
     }
 
     /// Returns the error as etcd's lock and election services report it: the text without its code, except
-    /// for context errors.
+    /// for context errors, and for the error that sends a client to another member.
     #[must_use]
     pub fn without_code(self) -> Self {
         match self {
             Self::ContextCanceled | Self::ContextDeadlineExceeded => self,
+            _ if self.text() == NO_CONNECTION => self,
             table => Self::Other {
                 code: Code::Unknown,
                 text: Cow::Owned(table.text().to_owned()),

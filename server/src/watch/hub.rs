@@ -257,6 +257,7 @@ impl Hub {
             fragment: create.fragment,
             progress_notify: create.progress_notify,
             quiet: true,
+            resume_revision: if start == 0 { current } else { start },
             place: Place::Ended,
         });
         let state = self.streams.get_mut(&stream).expect("just looked up");
@@ -328,7 +329,11 @@ impl Hub {
         };
         let complete = |slot: &Slot| self.is_complete(self.watchers.at(*slot));
         if !state.watchers.is_empty() && state.watchers.values().all(complete) {
-            self.push_progress(&state.send_queue, NO_WATCHER, present);
+            if self.push_progress(&state.send_queue, NO_WATCHER, present) {
+                for slot in state.watchers.values() {
+                    self.watchers.at_mut(*slot).resume_revision = self.next - 1;
+                }
+            }
         } else {
             cover!("watch_progress_withheld");
         }
@@ -342,8 +347,9 @@ impl Hub {
         };
         for slot in state.watchers.values() {
             let watcher = self.watchers.at(*slot);
-            if watcher.progress_notify && watcher.quiet && self.is_complete(watcher) {
-                self.push_progress(&state.send_queue, watcher.id, present);
+            let is_due = watcher.progress_notify && watcher.quiet && self.is_complete(watcher);
+            if is_due && self.push_progress(&state.send_queue, watcher.id, present) {
+                self.watchers.at_mut(*slot).resume_revision = self.next - 1;
             }
         }
         for slot in state.watchers.values() {
@@ -360,22 +366,41 @@ impl Hub {
         }
     }
 
-    /// Queues a progress notification after the events that it covers. If the queue is full it is dropped, as
-    /// in etcd; clients repeat the request.
-    fn push_progress(&self, send_queue: &SendQueue, watch_id: i64, present: Present) {
-        if send_queue.has_capacity() {
-            let mut queued_upto = self.next - 1;
-            // Mutant: a progress notification overtakes events of the revisions that it covers.
-            if mutant!("progress-before-events") {
-                queued_upto = self.current(present);
-            }
-            let reply = WatchResponse {
-                header: Some(header(self.identity, queued_upto, present.term)),
-                watch_id,
-                ..WatchResponse::default()
-            };
-            push(send_queue, reply, false, None);
+    /// Queues a progress notification after the events that it covers, and returns whether it did. If the queue is full it is
+    /// dropped, as in etcd; clients repeat the request.
+    fn push_progress(&self, send_queue: &SendQueue, watch_id: i64, present: Present) -> bool {
+        if !send_queue.has_capacity() {
+            return false;
         }
+        let mut queued_upto = self.next - 1;
+        // Mutant: a progress notification overtakes events of the revisions that it covers.
+        if mutant!("progress-before-events") {
+            queued_upto = self.current(present);
+        }
+        let reply = WatchResponse {
+            header: Some(header(self.identity, queued_upto, present.term)),
+            watch_id,
+            ..WatchResponse::default()
+        };
+        push(send_queue, reply, false, None);
+        true
+    }
+
+    /// Whether no watcher of `stream` waits for past events, or would be canceled if its client resumed it on a store that is compacted at
+    /// revision `compacted`.
+    pub(crate) fn can_resume(&self, stream: StreamId, compacted: u64) -> bool {
+        let slots = self
+            .streams
+            .get(&stream)
+            .into_iter()
+            .flat_map(|state| state.watchers.values());
+        slots
+            .map(|slot| self.watchers.at(*slot))
+            .all(|watcher| match watcher.place {
+                Place::Synced { .. } => watcher.resume_revision >= compacted,
+                Place::Unsynced { .. } => false,
+                Place::Ended => true,
+            })
     }
 
     /// Returns the newest known revision. The store publishes its revision and fills the ring in separate

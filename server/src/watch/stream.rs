@@ -33,6 +33,8 @@ pub(crate) enum Message {
     Request(StreamId, Request, OwnedSemaphorePermit),
     /// The stream's send queue has drained to half of its capacity.
     Drained(StreamId),
+    /// Asks whether the stream's watchers could resume on a store that is compacted at this revision.
+    CanResume(StreamId, u64, oneshot::Sender<bool>),
     /// The status page requests the slowest watchers.
     Slowest(oneshot::Sender<Vec<SlowWatcher>>),
 }
@@ -158,6 +160,15 @@ impl WatchRequests {
         reason: impl Into<String>,
     ) -> Result<(), WatchRequestError> {
         self.send(Request::Denied(request, reason.into())).await
+    }
+
+    /// Whether every watcher of the stream has had its past events queued, and could be created again behind its last response on a store
+    /// that is compacted at revision `compacted`.
+    pub(crate) async fn can_resume(&self, compacted: u64) -> bool {
+        let (reply, verdict) = oneshot::channel();
+        // A failed send drops `reply`, which ends the wait.
+        let _ = self.hub.send(Message::CanResume(self.id, compacted, reply));
+        verdict.await.unwrap_or(false)
     }
 
     async fn send(&self, request: Request) -> Result<(), WatchRequestError> {

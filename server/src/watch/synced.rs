@@ -101,6 +101,11 @@ impl Hub {
         }
         kelson_storage::fail_point!("beforeSendWatchResponse");
         watcher.quiet = false;
+        watcher.resume_revision = match watcher.place {
+            // The header of a response from history may be later than its last event.
+            Place::Unsynced { position, .. } => position,
+            Place::Synced { .. } | Place::Ended => header_revision + 1,
+        };
         self.events += events.len() as u64;
         let response = WatchResponse {
             header: Some(header(self.identity, header_revision, term)),

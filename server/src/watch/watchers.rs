@@ -29,6 +29,8 @@ pub(crate) struct Watcher {
     pub(crate) progress_notify: bool,
     /// Whether the watcher has received no event since the last progress tick.
     pub(crate) quiet: bool,
+    /// A revision at or before the one from which etcd's Go client would resume the watcher, after all queued responses.
+    pub(crate) resume_revision: u64,
     /// The watcher's delivery state.
     pub(crate) place: Place,
 }

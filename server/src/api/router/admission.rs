@@ -8,6 +8,7 @@ use http::HeaderMap;
 use kelson_storage::auth::Auth;
 use tokio::time::Instant;
 
+use super::failover::Treatment;
 use crate::api::services::ServiceContext;
 use crate::api::services::access::Caller;
 use crate::api::traces::Span;
@@ -74,12 +75,14 @@ impl Admission {
         }
     }
 
-    /// Checks the caller, and replaces `context` with one that acts for it. The call has `arrived` at that time.
+    /// Checks the caller, and replaces `context` with one that acts for it. The call has `arrived` at that time, and gets `treatment`
+    /// while this member is unable to serve.
     pub(crate) async fn admit(
         &mut self,
         context: &mut Arc<ServiceContext>,
         headers: &HeaderMap,
         arrived: Instant,
+        treatment: Treatment,
     ) -> Result<(), ClientError> {
         let mut caller = self.identify(context, headers).await?;
         if caller.credentials.is_none() {
@@ -94,7 +97,9 @@ impl Admission {
         }
         (caller.span, caller.arrived) = (self.span.clone(), Some(arrived));
         caller.request_bytes = self.request_bytes;
+        caller.failover_wait = treatment.barrier_wait(context, headers, self.peer.as_deref());
         if caller.actor.is_some()
+            || caller.failover_wait.is_some()
             || caller.credentials.is_some()
             || !caller.flow.is_none()
             || self.span.is_recording()

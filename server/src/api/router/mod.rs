@@ -1,11 +1,12 @@
 //! [`Router`]: dispatches a gRPC request to its handler in [`crate::api::services`] and encodes the result.
 //!
-//! Every call passes the checks of `precheck.rs` and `admission.rs` first. Put, Range and Txn, the most frequent calls, are
+//! Every call passes the checks of `precheck.rs`, `admission.rs` and `failover.rs` first. Put, Range and Txn, the most frequent calls, are
 //! matched first and their futures are stored inline; the others share one boxed future. When a client resets
 //! its stream, the call's future is dropped, which cancels its work. `routes.rs` applies the same admission
 //! to the plain HTTP routes that take credentials.
 
 mod admission;
+mod failover;
 mod precheck;
 mod routes;
 #[cfg(feature = "testing")]
@@ -18,17 +19,17 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use http::{HeaderMap, Method, StatusCode, header};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Body;
-use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest, WatchResponse};
+use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use prost::Message;
 use tower::Service;
 
 use self::admission::Admission;
-use self::precheck::Learner;
+use self::failover::Treatment;
+use self::precheck::{Learner, Needs};
 use crate::api::activity::CallTimer;
 use crate::api::services::concurrency::{election, lock};
 use crate::api::services::kv::Reply;
@@ -97,6 +98,7 @@ type RequestBody = UnsyncBoxBody<Bytes, ()>;
 struct Call<'a> {
     context: Arc<ServiceContext>,
     headers: HeaderMap,
+    treatment: Treatment,
     messages: Messages<RequestBody>,
     admission: &'a mut Admission,
     timer: &'a mut CallTimer,
@@ -121,12 +123,18 @@ impl Call<'_> {
 
     /// Lets the call reach its handler, with a context that acts for the caller, or says why not.
     async fn admit(&mut self, learner: Learner) -> Result<(), ClientError> {
-        precheck::admit(&self.context, &self.headers, learner)?;
+        match precheck::admit(&self.context, &self.headers, learner) {
+            Err(ClientError::NoLeader) if self.treatment.excuses_missing_leader(&self.context) => {}
+            admitted => admitted?,
+        }
         self.admission
-            .admit(&mut self.context, &self.headers, self.timer.began)
+            .admit(&mut self.context, &self.headers, self.timer.began, self.treatment)
             .await?;
         self.context.flow().add_load(CALL_COST_BYTES);
         self.timer.user = self.context.actor().map(|actor| actor.name.clone());
+        if self.treatment == Treatment::Write {
+            self.context.hold_write().await?;
+        }
         Ok(())
     }
 }
@@ -165,6 +173,7 @@ async fn answer(
         messages: Messages::new(body, context.receive_limit_bytes(), tally)
             .with_encoding(&parts.headers)
             .counted_for(source),
+        treatment: Treatment::of(&context, admission.rpc, &parts.headers),
         context,
         headers: parts.headers,
         admission: &mut admission,
@@ -237,22 +246,7 @@ macro_rules! server_stream {
         Ok(stream_reply(precheck::guard_stream(
             &$call.context,
             &$call.headers,
-            replies,
-        )))
-    }};
-}
-
-/// Both sides stream.
-macro_rules! both_stream {
-    ($call:ident, $handler:path) => {
-        both_stream!($call, $handler, stream_reply)
-    };
-    ($call:ident, $handler:path, $reply:expr) => {{
-        $call.admit(Learner::Refuses).await?;
-        let replies = $handler($call.context.clone(), $call.messages.decoded());
-        Ok($reply(precheck::guard_stream(
-            &$call.context,
-            &$call.headers,
+            Needs::Log,
             replies,
         )))
     }};
@@ -272,6 +266,9 @@ async fn dispatch(path: &str, mut call: Call<'_>) -> Answer {
         }
         "/etcdserverpb.KV/Txn" => {
             let request = admit_txn(&mut call).await?;
+            if call.treatment != Treatment::Unchanged && kv::is_write(&request) {
+                call.context.hold_write().await?;
+            }
             kv::txn_reply(&call.context, request).await?.into_response().await
         }
         _ => Box::pin(dispatch_rarer(path, call)).await,
@@ -286,19 +283,36 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
             let request = call.request().await?;
             call.admit(Learner::Refuses).await?;
             let (chunks, reservation) = kv::open_range_stream(call.context.clone(), request).await?;
-            let chunks = precheck::guard_stream(&call.context, &call.headers, chunks);
+            let chunks = precheck::guard_stream(&call.context, &call.headers, Needs::Log, chunks);
             Ok(stream_reply(chunks).map(|body| body.holding(reservation)))
         }
 
         "/etcdserverpb.Watch/Watch" => {
+            call.admit(Learner::Refuses).await?;
             let library = Library::of(&call.headers);
-            let watch = |context, requests| watch::watch_of(library, context, requests);
-            both_stream!(call, watch, watch_reply)
+            // A stream that requires a leader ends with etcd's error for that.
+            let may_move =
+                failover::applies_to(&call.context, library) && !precheck::needs_leader(&call.headers);
+            let responses = watch::watch_of(library, may_move, call.context.clone(), call.messages.decoded());
+            let responses = precheck::guard_stream(&call.context, &call.headers, Needs::Log, responses);
+            Ok(chunked_stream_reply(responses, watch::detach_events))
         }
 
         "/etcdserverpb.Lease/LeaseGrant" => unary!(call, lease::grant),
         "/etcdserverpb.Lease/LeaseRevoke" => unary!(call, lease::revoke),
-        "/etcdserverpb.Lease/LeaseKeepAlive" => both_stream!(call, lease::keep_alive),
+        "/etcdserverpb.Lease/LeaseKeepAlive" => {
+            call.admit(Learner::Refuses).await?;
+            let mut responses = lease::keep_alive(call.context.clone(), call.messages.decoded());
+            if call.treatment == Treatment::KeepAlive {
+                responses = failover::guard_keep_alive(&call.context, responses);
+            }
+            Ok(stream_reply(precheck::guard_stream(
+                &call.context,
+                &call.headers,
+                Needs::LeaderOnly,
+                responses,
+            )))
+        }
         "/etcdserverpb.Lease/LeaseTimeToLive" => repeatable!(call, lease::time_to_live),
         "/etcdserverpb.Lease/LeaseLeases" => repeatable!(call, lease::leases),
 
@@ -320,7 +334,7 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
             call.admit(Learner::Serves).await?;
             let request = call.request().await?;
             let (blobs, reservation) = snapshot::snapshot(call.context.clone(), request).await?;
-            let blobs = precheck::guard_stream(&call.context, &call.headers, blobs);
+            let blobs = precheck::guard_stream(&call.context, &call.headers, Needs::Log, blobs);
             Ok(stream_reply(blobs).map(|body| body.holding(reservation)))
         }
         "/etcdserverpb.Maintenance/Downgrade" => unary!(call, maintenance::downgrade),
@@ -364,12 +378,6 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
 
         _ => Err(unknown_path(path)),
     }
-}
-
-fn watch_reply(
-    responses: BoxStream<'static, Result<WatchResponse, ClientError>>,
-) -> http::Response<ReplyBody> {
-    chunked_stream_reply(responses, watch::detach_events)
 }
 
 /// Calls a handler whose response size is unknown in advance. If the budget has no room, the response is dropped and

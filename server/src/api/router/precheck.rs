@@ -2,17 +2,17 @@
 //!
 //! etcd's capability check cannot fail on a cluster that serves only API v3, so it has no code here.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::FutureExt;
 use futures::stream::BoxStream;
-use futures::{FutureExt, Stream};
 use http::HeaderMap;
-use kelson_raft::node::Node;
+use kelson_raft::node::{InabilityCause, Node};
 
 use crate::api::services::ServiceContext;
+use crate::api::services::failover::unable_until;
 use crate::rpc::errors::ClientError;
+use crate::rpc::grpc::end_with;
 
 /// How many election timeouts without a leader end a stream that needs one. Source: etcd `maxNoLeaderCnt`.
 const LEADERLESS_ELECTIONS_MAX: u32 = 3;
@@ -30,6 +30,15 @@ impl From<bool> for Learner {
     fn from(serves: bool) -> Self {
         if serves { Self::Serves } else { Self::Refuses }
     }
+}
+
+/// What a stream that requires a leader needs of this member, in order to make progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Needs {
+    /// The member must apply the leader's log, so a stalled disk stops the stream too.
+    Log,
+    /// The member must only reach the leader, as for lease renewals.
+    LeaderOnly,
 }
 
 /// Lets a call in, or says why not.
@@ -62,30 +71,44 @@ fn check_client_version(headers: &HeaderMap) -> Result<(), ClientError> {
     }
 }
 
-/// Only the exact value `true`, and only the first one, counts.
-fn needs_leader(headers: &HeaderMap) -> bool {
+/// Whether the caller requires a leader. Only the exact value `true`, and only the first one, counts.
+pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
-/// Lets a stream in, and ends `messages` once there has been no leader for too long if the caller needs one.
-pub(crate) fn guard_stream<M: Send + 'static>(
+/// Returns the time without a leader after which a stream that requires one ends.
+pub(super) fn leaderless_limit(node: &Node) -> Duration {
+    node.election_timeout() * LEADERLESS_ELECTIONS_MAX
+}
+
+/// If the caller requires a leader, ends `messages` once this member has known none for too long, or has been unable to serve for as long.
+pub(super) fn guard_stream<M: Send + 'static>(
     context: &ServiceContext,
     headers: &HeaderMap,
+    needs: Needs,
     messages: BoxStream<'static, Result<M, ClientError>>,
 ) -> BoxStream<'static, Result<M, ClientError>> {
     if !needs_leader(headers) {
         return messages;
     }
-    Box::pin(UntilLeaderless {
-        messages,
-        leaderless: leaderless_for_long(context.node.clone()).boxed(),
-        ended: false,
-    })
+    let (node, failover) = (context.node.clone(), context.shared.failover.clone());
+    let end = async move {
+        let unable_for_long = unable_until(&node, |state| {
+            let stops_stream = needs == Needs::Log || state.cause == InabilityCause::NoLeader;
+            stops_stream.then(|| state.since + leaderless_limit(&node))
+        });
+        tokio::select! {
+            biased;
+            () = unable_for_long, if failover.is_enabled() => failover.turn_away(ClientError::NoLeader),
+            () = leaderless_for_long(&node) => ClientError::NoLeader,
+        }
+    };
+    end_with(messages, end.boxed())
 }
 
 /// Resolves once this node has known no leader for three election timeouts on end.
-async fn leaderless_for_long(node: Node) {
-    let timeout = node.election_timeout() * LEADERLESS_ELECTIONS_MAX;
+async fn leaderless_for_long(node: &Node) {
+    let timeout = leaderless_limit(node);
     let mut leaders = node.leader_changes();
     loop {
         if leaders.wait_for(|&(leader, _)| leader == 0).await.is_err() {
@@ -96,27 +119,6 @@ async fn leaderless_for_long(node: Node) {
         if tokio::time::timeout(timeout, back).await.is_err() {
             return;
         }
-    }
-}
-
-struct UntilLeaderless<M> {
-    messages: BoxStream<'static, Result<M, ClientError>>,
-    leaderless: BoxFuture<'static, ()>,
-    ended: bool,
-}
-
-impl<M> Stream for UntilLeaderless<M> {
-    type Item = Result<M, ClientError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.ended {
-            return Poll::Ready(None);
-        }
-        if self.leaderless.poll_unpin(cx).is_ready() {
-            self.ended = true;
-            return Poll::Ready(Some(Err(ClientError::NoLeader)));
-        }
-        self.messages.as_mut().poll_next(cx)
     }
 }
 

@@ -8,6 +8,7 @@ use kelson_storage::auth::Actor;
 use tokio::time::Instant;
 
 use super::admission::Admission;
+use super::failover::Treatment;
 use super::{Router, unknown_path};
 use crate::api::services::{ServiceContext, auth};
 use crate::rpc::errors::ClientError;
@@ -22,7 +23,12 @@ impl Router {
     pub(crate) async fn admit_route(&self, request: &Parts) -> Result<Option<Actor>, ClientError> {
         let (mut admission, mut context) = (self.begin_route(request)?, self.context.clone());
         let admitted = admission
-            .admit(&mut context, &request.headers, Instant::now())
+            .admit(
+                &mut context,
+                &request.headers,
+                Instant::now(),
+                Treatment::Unchanged,
+            )
             .await;
         admission.finish(admitted.as_ref().err());
         admitted.map(|()| context.actor().cloned())

@@ -5,6 +5,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::command::{Command, Operation};
@@ -31,6 +32,9 @@ pub(crate) struct Caller {
     pub arrived: Option<Instant>,
     /// The size of its request, which stays in memory while it waits.
     pub request_bytes: usize,
+    /// For how long it waits for the leader while this member is unable to serve, before it is sent to another member. It is set only
+    /// for a call that has had no effect when it waits.
+    pub failover_wait: Option<Duration>,
 }
 
 /// Who a caller is, if that could be established, and whether it may go on.

@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb::ResponseHeader;
-use kelson_raft::error::ReadIndexError;
 use kelson_raft::node::Node;
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
@@ -21,6 +20,7 @@ use tokio_util::task::TaskTracker;
 
 use super::GRPC_OVERHEAD_BYTES;
 use super::access::Caller;
+use super::failover::Failover;
 use super::metrics::RequestMeters;
 use super::near_quota::NearQuotaCompactions;
 use super::prefix_quota::PrefixQuotas;
@@ -110,6 +110,8 @@ pub(crate) struct Shared {
     pub archive: Arc<ArchiveMetrics>,
     /// Shares writes and long reads among clients.
     pub fairness: Arc<Fairness>,
+    /// Sends clients elsewhere while this member is unable to serve.
+    pub failover: Arc<Failover>,
     /// Set at startup if tracing is enabled.
     pub tracer: OnceLock<Tracer>,
     /// Set at startup if `--quota-prefix-bytes` has a rule.
@@ -167,6 +169,7 @@ impl ServiceContext {
                 activity: Arc::default(),
                 backups: Arc::default(),
                 archive: Arc::default(),
+                failover: Arc::default(),
                 tracer: OnceLock::new(),
                 prefix_quotas: OnceLock::new(),
                 near_quota: Arc::default(),
@@ -268,6 +271,10 @@ impl ServiceContext {
         admitted.finish(proposed.is_ok());
         self.requests
             .observe_command(operation, proposed.is_ok(), began.elapsed());
+        // Mutant: a write that may have been applied gets the error after which the Go client sends it again.
+        if proposed.is_err() && kelson_storage::mutant!("pending-write-turned-away") {
+            return Err(self.shared.failover.turn_away_call());
+        }
         let Outcome {
             revision,
             term,
@@ -277,9 +284,9 @@ impl ServiceContext {
     }
 
     /// Waits until a read of the store is linearizable.
-    pub(super) async fn read_barrier(&self) -> Result<(), ReadIndexError> {
+    pub(super) async fn read_barrier(&self) -> Result<(), ClientError> {
         let _span = self.caller.span.child("read_barrier");
-        self.node.read_index().await
+        self.unless_unable(self.node.read_index()).await
     }
 
     /// Refuses a request of `encoded_bytes` whose command would exceed `--max-request-bytes`.

@@ -152,7 +152,8 @@ pub async fn time_to_live(
     context: &ServiceContext,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
-    let answer = context.leases.time_to_live(request.id, request.keys).await?;
+    let asking = context.leases.time_to_live(request.id, request.keys);
+    let answer = context.unless_unable(asking).await?;
     check_readable(&context.reader().auth(), context.actor(), &answer.keys)?;
     Ok(pb::LeaseTimeToLiveResponse {
         header: Some(context.header_now()),

@@ -2,7 +2,7 @@
 //!
 //! Handlers take a [`ServiceContext`] and need no connection, so the simulation calls them directly.
 //! [`crate::api::router`] selects the handler for a path, and [`crate::rpc::grpc`] does the framing. `access.rs` identifies
-//! the caller, `write_queue.rs` admits writes fairly, [`quota`] enforces
+//! the caller, `failover.rs` sends it elsewhere if this member cannot serve, `write_queue.rs` admits writes fairly, [`quota`] enforces
 //! the backend quota, `near_quota` compacts before that is reached, `prefix_quota` limits single prefixes, and [`metrics`]
 //! records request durations.
 
@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod concurrency;
 mod context;
 pub(crate) mod downgrade;
+pub(crate) mod failover;
 pub mod health;
 pub mod kv;
 pub mod lease;

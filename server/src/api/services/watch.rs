@@ -5,7 +5,8 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -13,25 +14,37 @@ use futures::{FutureExt, Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_storage::auth::Auth;
+use tokio::time::Instant;
 
 use super::ServiceContext;
 use super::access::Verdict;
+use super::failover::unable_until;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::repeated::RepeatedField;
 use crate::security::auth::Identity;
 use crate::watch::{Client, Library, WatchRequests, WatchResponses, is_denial};
+
+/// Time for which this member must have been unable to serve before it ends a stream, in election timeouts. Resuming many watchers is
+/// work, which an ordinary election should not cause.
+const MOVE_TIMEOUTS: u32 = 2;
+
+/// Least age of a stream that is ended, and the time between two checks whether its watchers can resume. A client that has no other member
+/// opens its stream this often. One that has others loses this much whenever its turn falls on this member again.
+const MOVE_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// Serves one watch stream. When the client closes its side, its watchers go on.
 pub fn watch(
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
-    watch_of(Library::Other, context, requests)
+    watch_of(Library::Other, false, context, requests)
 }
 
-/// As [`watch`], for a client that uses `library`.
+/// As [`watch`], for a client that uses `library`. With `may_move`, the stream ends while this member is unable to serve, so that the client
+/// resumes its watchers on another.
 pub(crate) fn watch_of(
     library: Library,
+    may_move: bool,
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
@@ -41,10 +54,30 @@ pub(crate) fn watch_of(
     let (hub, responses) = context.watch_hub.open_stream_from(client).split();
     Box::pin(WatchSession {
         may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
+        moving: may_move.then(|| time_to_move(context.clone(), hub.clone()).boxed()),
         requests: Some(forward_requests(context, client, requests, hub).boxed()),
         responses,
         ended: false,
     })
+}
+
+/// Resolves with the error that makes the client resume the watchers of a stream elsewhere, once that is worth it and loses nothing.
+///
+/// A watcher resumes behind its last event or progress notification. If that revision has been compacted, a quiet watcher would be
+/// canceled although it has missed nothing, so its stream stays open.
+async fn time_to_move(context: Arc<ServiceContext>, stream: WatchRequests) -> ClientError {
+    let node = &context.node;
+    loop {
+        let earliest = Instant::now() + MOVE_CHECK_EVERY;
+        unable_until(node, |state| {
+            Some(earliest.max(state.since + MOVE_TIMEOUTS * node.election_timeout()))
+        })
+        .await;
+        let compacted = context.reader().compacted().unwrap_or(0);
+        if stream.can_resume(compacted).await {
+            return context.shared.failover.turn_away_stream();
+        }
+    }
 }
 
 /// Removes the events from a long response, to be encoded in chunks. A response holds a whole revision, of any size,
@@ -125,6 +158,8 @@ struct WatchSession {
     /// None once the client has closed its side.
     requests: Option<BoxFuture<'static, Result<(), ClientError>>>,
     responses: WatchResponses,
+    /// Resolves when the client should move to another member. It is polled only once all queued responses are sent.
+    moving: Option<BoxFuture<'static, ClientError>>,
     /// Whether the client may have a password that it could not use, because auth was disabled when it opened the stream.
     /// A denial then ends the stream with Unavailable, so that the client logs in and resumes all its watchers.
     may_log_in: bool,
@@ -155,7 +190,10 @@ impl Stream for WatchSession {
         let error = match self.poll_requests(cx) {
             Some(error) => error,
             None => match self.responses.poll_next_unpin(cx) {
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => match &mut self.moving {
+                    Some(moving) => ready!(moving.poll_unpin(cx)),
+                    None => return Poll::Pending,
+                },
                 Poll::Ready(Some(response)) if self.may_log_in && is_denial(&response.cancel_reason) => {
                     ClientError::other(
                         Code::Unavailable,

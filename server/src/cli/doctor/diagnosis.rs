@@ -76,7 +76,10 @@ fn within<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding> {
     // A survivor names its old leader until an election timeout has passed.
     let has_leader = head.leader_id().is_some() && !network.is_quorum_down();
     let is_falling_apart = !network.has_quorum() && leaderless.clone().next().is_some();
+    let mut problems = problems::merge(&side.reports, &cut_off);
     if !has_leader || is_falling_apart {
+        // Every member has that problem then, and there is no other to send clients to.
+        problems.retain(|found| found.check != "unable_to_serve");
         let text = "The cluster has no leader, and serves no writes or linearizable reads.".to_owned();
         let remedy = "Start the members that are down, and check the peer ports between them. No member can be replaced \
                       meanwhile: if half or more are lost for good, see docs/recovery.md#the-quorum-is-lost.";
@@ -91,7 +94,7 @@ fn within<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding> {
             Finding::new(Fault, "no_leader", Some(&report.member_id), text, remedy)
         }));
     }
-    findings.extend(problems::merge(&side.reports, &cut_off));
+    findings.extend(problems);
     findings.extend(sides::views(&network.linked_reports()));
     findings.extend(sides::settings(side));
     findings.extend(clocks::skew(&side.reports));

@@ -13,7 +13,7 @@ use super::responses::{Piece, Responses};
 use super::{Gateway, metadata};
 use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::Source;
-use crate::rpc::grpc::is_endless;
+use crate::rpc::grpc::{is_endless, timeout};
 
 /// A call that the router has accepted or refused. Dropping it cancels the call.
 pub(super) struct Call {
@@ -67,7 +67,7 @@ struct Interruption {
 
 impl Interruption {
     fn new(gateway: &Gateway, rpc: &Rpc, headers: &HeaderMap) -> Result<Self, ClientError> {
-        let deadline = metadata::timeout(headers)?.and_then(|timeout| Instant::now().checked_add(timeout));
+        let deadline = timeout::of(headers)?.and_then(|timeout| Instant::now().checked_add(timeout));
         let drain = is_endless(&rpc.path).then(|| gateway.drain.clone());
         let error = async move {
             tokio::select! {

@@ -18,6 +18,11 @@ pub(super) fn write(text: &mut Text, node: &Node) {
             health.leader_priority.number(),
         );
     }
+    text.gauge(
+        "kelson_server_unable_to_serve",
+        "1 while this member cannot serve writes and linearizable reads.",
+        u8::from(node.inability().is_some()),
+    );
     let name = "kelson_server_last_election";
     text.family(
         name,

@@ -28,6 +28,7 @@ use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
 
 pub use self::text::Text;
+use crate::api::services::failover::Failover;
 use crate::api::services::metrics::RequestMeters;
 use crate::api::services::near_quota::NearQuotaCompactions;
 use crate::api::services::prefix_quota::PrefixQuotas;
@@ -82,6 +83,7 @@ pub(crate) fn member(text: &mut Text, node: &Node, watching: &WatchHub, facts: &
 pub(crate) struct Services {
     pub budget: ResponseBudget,
     pub fairness: Arc<Fairness>,
+    pub failover: Arc<Failover>,
     pub backups: Arc<BackupMetrics>,
     pub archive: Arc<ArchiveMetrics>,
     pub near_quota: Arc<NearQuotaCompactions>,
@@ -94,6 +96,11 @@ impl Services {
     pub(crate) fn write(&self, text: &mut Text) {
         requests::response_budget(text, self.budget.usage());
         fairness::write(text, &self.fairness.usage());
+        text.counter(
+            "kelson_server_turned_away_total",
+            "Calls and streams that were ended because this member was unable to serve.",
+            self.failover.turned_away(),
+        );
         backup::write(text, &self.backups);
         archive::write(text, &self.archive);
         quotas::write(

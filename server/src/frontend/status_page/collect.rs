@@ -146,6 +146,8 @@ pub(super) async fn report(
         report.hide_keys();
     }
     report.problems = problems::find(&report, status.leader != 0);
+    let unable = problems::of_service(context, &report.member_id);
+    report.problems.extend(unable);
     report
         .problems
         .extend(problems::of_volumes(context, &report.member_id));

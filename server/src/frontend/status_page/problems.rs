@@ -96,6 +96,23 @@ pub(super) fn of_volumes(context: &ServiceContext, member_id: &str) -> Vec<Probl
         .collect()
 }
 
+/// Returns the problem that this member, whose id is `member_id`, is unable to serve. It is not critical, because its cause is
+/// reported as a problem of its own.
+pub(super) fn of_service(context: &ServiceContext, member_id: &str) -> Option<Problem> {
+    let state = context.node.inability()?;
+    let effect = match context.shared.failover.is_enabled() {
+        true => "It sends etcd's Go client to other members.",
+        false => "Its clients wait until they time out.",
+    };
+    let text = format!(
+        "Unable to serve for {}, because {}. {effect}",
+        seconds(state.since.elapsed().as_secs()),
+        state.cause
+    );
+    let remedy = "Repair its links or its disk. Meanwhile, point other kinds of client at another member.";
+    Some(warning("unable_to_serve", Some(member_id), text).with_remedy(remedy))
+}
+
 /// Returns a problem that is not critical and has no remedy yet. `member_id` is the member at fault.
 fn warning(kind: &str, member_id: Option<&str>, symptom: impl Into<String>) -> Problem {
     let symptom = symptom.into();

@@ -49,7 +49,7 @@ use self::signals::Signals;
 use self::startup::{Bound, ClientPorts, start_node};
 use crate::api::router::Router;
 use crate::api::services::prefix_quota::PrefixQuotas;
-use crate::api::services::{Limits, ServiceContext, near_quota, quota};
+use crate::api::services::{Limits, ServiceContext, failover, near_quota, quota};
 use crate::api::traces::Tracer;
 use crate::archive::member::{ArchiveThread, Options};
 use crate::backup::schedule::Schedule;
@@ -292,6 +292,7 @@ impl Server {
             .shared
             .fairness
             .set_enabled(!settings.later.is_fairness_off);
+        (context.shared.failover).set_enabled(!settings.later.is_failover_off);
         let rules = &settings.later.quotas.prefix_rules;
         if !rules.all().is_empty() {
             context
@@ -306,6 +307,7 @@ impl Server {
         endpoints.export_services(Services {
             budget: context.budget.clone(),
             fairness: context.shared.fairness.clone(),
+            failover: context.shared.failover.clone(),
             backups: context.shared.backups.clone(),
             archive: context.shared.archive.clone(),
             near_quota: context.shared.near_quota.clone(),
@@ -481,6 +483,7 @@ impl Server {
         else {
             return;
         };
+        self.spawn_until_drained(failover::log_changes(self.node.clone()));
         let certificates = endpoints.certificates().clone();
         let gateway = Gateway::new(
             front.clone(),

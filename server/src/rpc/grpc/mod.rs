@@ -6,10 +6,14 @@
 
 pub mod decode;
 pub mod encode;
+mod ending;
 mod gzip;
 pub mod metrics;
 pub(crate) mod repeated;
 pub(crate) mod slices;
+pub(crate) mod timeout;
+
+pub(crate) use self::ending::end_with;
 
 // Paths of release 0.1.0.
 #[doc(hidden)]

@@ -2,6 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::rpc::fairness::Connection;
 
@@ -12,6 +16,8 @@ pub(crate) struct Peer {
     has_certificate: bool,
     common_name: Option<Arc<str>>,
     connection: Arc<Connection>,
+    /// The time of the newest counted login, and the length of its series.
+    logins: Arc<Mutex<Option<(Instant, u32)>>>,
 }
 
 impl Peer {
@@ -26,6 +32,7 @@ impl Peer {
             has_certificate: common_name.is_some(),
             connection: Arc::new(Connection::new(address.map(|address| address.ip()), name.clone())),
             common_name: name,
+            logins: Arc::default(),
         }
     }
 
@@ -36,6 +43,17 @@ impl Peer {
             common_name: None,
             ..self.clone()
         }
+    }
+
+    /// Counts a login on this connection. Returns the number of counted logins in a row that were less than `gap_max` apart.
+    pub(crate) fn count_login(&self, gap_max: Duration) -> u32 {
+        let (now, mut logins) = (Instant::now(), self.logins.lock());
+        let count = match *logins {
+            Some((at, count)) if now - at < gap_max => count.saturating_add(1),
+            _ => 1,
+        };
+        *logins = Some((now, count));
+        count
     }
 
     /// What fairness knows about the connection.

@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
+use kelson_raft::node::InabilityCause;
 use kelson_storage::auth::AuthChange;
 use kelson_storage::command::Command;
 
 use crate::api::services::ServiceContext;
+use crate::api::services::failover::unable_until;
 use crate::base::key_text::bounded;
 use crate::rpc::errors::ClientError;
 use crate::security::auth::{Now, new_token_key};
@@ -17,6 +19,10 @@ const KEY_DRAWS_MAX: usize = 3;
 
 /// Longest wait for a leader before a login is checked locally. etcdctl gives a login 2 s.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Time for which a member must have been unable to serve before it checks a login locally without any wait, in election timeouts. An
+/// ordinary election has ended by then.
+const CUT_OFF_TIMEOUTS: u32 = 2;
 
 /// Waits until this member has applied all that is committed. Returns `false` if it has no leader to catch up with.
 async fn catch_up(context: &ServiceContext) -> Result<bool, ClientError> {
@@ -31,10 +37,17 @@ async fn catch_up(context: &ServiceContext) -> Result<bool, ClientError> {
         }
         std::future::pending().await
     };
+    // A Go client that gets here has spent its time on attempts that were turned away, and cannot afford `LEADER_WAIT_MAX` too.
+    let is_served_locally = context.shared.failover.is_enabled() && context.caller.failover_wait.is_none();
+    let long_cut_off = unable_until(node, |state| {
+        (state.cause == InabilityCause::NoLeader)
+            .then(|| state.since + CUT_OFF_TIMEOUTS * node.election_timeout())
+    });
     tokio::select! {
         biased;
-        caught_up = node.read_index() => Ok(caught_up.map(|()| true)?),
+        caught_up = context.unless_unable(node.read_index()) => caught_up.map(|()| true),
         () = leaderless => Ok(false),
+        () = long_cut_off, if is_served_locally => Ok(false),
     }
 }
 

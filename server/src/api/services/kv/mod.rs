@@ -38,7 +38,7 @@ pub use self::released::put;
 pub(crate) use self::reply::Reply;
 pub use self::streamed::LongReply;
 pub use self::txn::txn;
-pub(crate) use self::txn::txn_reply;
+pub(crate) use self::txn::{is_write, txn_reply};
 
 /// Reads of more keys than this leave the runtime, so that a big list delays nobody's small call.
 const INLINE_KEYS_MAX: u64 = 1000;

@@ -52,6 +52,11 @@ pub(crate) async fn txn_reply(
     run_read_txn(context, path, reading).await
 }
 
+/// Whether `request` goes through the log, and so may have an effect.
+pub(crate) fn is_write(request: &pb::TxnRequest) -> bool {
+    ReadPath::of(request) == ReadPath::Log
+}
+
 /// Checks a transaction, and returns it with the place where it runs.
 async fn checked_txn(
     context: &ServiceContext,
@@ -83,7 +88,7 @@ async fn run_read_txn<T>(
     };
     let answered = match barrier {
         Ok(()) => reading.await,
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     };
     let requests = &context.requests;
     requests.observe(RequestKind::ReadonlyTxn, answered.is_ok(), began.elapsed());

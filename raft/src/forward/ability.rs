@@ -1,0 +1,176 @@
+//! [`Inability`]: the fact that this member cannot serve writes and linearizable reads. It performs no I/O and reads no clock.
+//!
+//! The server uses the fact to send clients to other members. It has no part in elections, and no memory: the first sign of progress ends it.
+//!
+//! Time is counted in the forwarder's sweeps, so that a pause of this process does not look like the leader's silence.
+
+use std::fmt;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The state of a member that cannot serve writes and linearizable reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Inability {
+    /// What keeps the member from serving.
+    pub cause: InabilityCause,
+    /// When the member became unable to serve. The cause had lasted for an election timeout by then.
+    pub since: Instant,
+}
+
+/// What keeps a member from serving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum InabilityCause {
+    /// The member has no contact with a leader that a quorum follows.
+    NoLeader,
+    /// The member's stalled disk keeps it from applying committed entries. It still forwards lease renewals.
+    StalledDisk,
+}
+
+impl fmt::Display for InabilityCause {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::NoLeader => "it has no contact with a leader that has a quorum",
+            Self::StalledDisk => "its stalled disk keeps it from applying committed writes",
+        })
+    }
+}
+
+/// What a member observes at one sweep.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Signs {
+    /// When a follower last heard from a leader that it can use, or a leader from its quorum.
+    pub(super) contact: Option<Instant>,
+    /// Whether the leader reports that it has been without contact with a quorum for an election timeout.
+    pub(super) has_leader_lost_quorum: bool,
+    /// The index of the newest applied entry.
+    pub(super) applied: u64,
+    /// The highest index that is known to be committed.
+    pub(super) committed: u64,
+}
+
+/// Counts the sweeps without progress, and publishes the [`Inability`] that follows from them.
+pub(super) struct Ability {
+    /// The number of sweeps in an election timeout.
+    sweeps_max: u32,
+    contact: Option<Instant>,
+    sweeps_without_contact: u32,
+    applied: u64,
+    sweeps_without_apply: u32,
+    state: watch::Sender<Option<Inability>>,
+}
+
+impl Ability {
+    /// Creates the count of a member that publishes to `state` once a cause has lasted for `sweeps_max` sweeps.
+    pub(super) fn new(sweeps_max: u32, state: watch::Sender<Option<Inability>>) -> Self {
+        Self {
+            sweeps_max,
+            contact: None,
+            sweeps_without_contact: 0,
+            applied: 0,
+            sweeps_without_apply: 0,
+            state,
+        }
+    }
+
+    /// Records one sweep. `has_stalled` says whether the member's disk has stalled, and is asked only if apply has too.
+    pub(super) fn sweep(&mut self, signs: Signs, has_stalled: impl FnOnce() -> bool, now: Instant) {
+        if signs.has_leader_lost_quorum {
+            (self.contact, self.sweeps_without_contact) = (signs.contact, self.sweeps_max);
+        } else if signs.contact > self.contact {
+            (self.contact, self.sweeps_without_contact) = (signs.contact, 0);
+        } else {
+            self.sweeps_without_contact = self.sweeps_without_contact.saturating_add(1);
+        }
+        if signs.applied > self.applied || signs.applied >= signs.committed {
+            (self.applied, self.sweeps_without_apply) = (signs.applied, 0);
+        } else {
+            self.sweeps_without_apply = self.sweeps_without_apply.saturating_add(1);
+        }
+        self.publish(has_stalled, now);
+    }
+
+    /// Records that a leader has become known, which is contact with it.
+    pub(super) fn leader_found(&mut self, has_stalled: impl FnOnce() -> bool, now: Instant) {
+        self.sweeps_without_contact = 0;
+        self.publish(has_stalled, now);
+    }
+
+    /// Whether the member has been without contact for an election timeout.
+    pub(super) fn lacks_contact(&self) -> bool {
+        self.sweeps_without_contact >= self.sweeps_max
+    }
+
+    fn publish(&self, has_stalled: impl FnOnce() -> bool, now: Instant) {
+        let cause = if self.lacks_contact() {
+            Some(InabilityCause::NoLeader)
+        } else if self.sweeps_without_apply >= self.sweeps_max && has_stalled() {
+            Some(InabilityCause::StalledDisk)
+        } else {
+            None
+        };
+        self.state.send_if_modified(|state| {
+            let since = state.map_or(now, |state| state.since);
+            let new = cause.map(|cause| Inability { cause, since });
+            std::mem::replace(state, new) != new
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::InabilityCause::{NoLeader, StalledDisk};
+    use super::*;
+
+    /// Returns the state after one sweep for each letter, where an election timeout is three sweeps.
+    ///
+    /// * `.`: all is well. `x`: there is no contact. `q`: the leader has lost its quorum. `d`: the disk is stalled, and nothing waits to be applied.
+    /// * `b`: committed entries wait. `s`: they wait, and the disk is stalled. `a`: as `s`, but one of them is applied.
+    fn after(history: &str) -> Option<InabilityCause> {
+        let (state, published) = watch::channel(None);
+        let (mut ability, mut now) = (Ability::new(3, state), Instant::now());
+        let (mut contact, mut applied) = (None, 0);
+        for letter in history.chars() {
+            now += Duration::from_millis(100);
+            if letter != 'x' {
+                contact = Some(now);
+            }
+            applied += u64::from(letter == 'a');
+            let signs = Signs {
+                contact,
+                has_leader_lost_quorum: letter == 'q',
+                applied,
+                committed: applied + u64::from("bsa".contains(letter)),
+            };
+            ability.sweep(signs, || "dsa".contains(letter), now);
+        }
+        published.borrow().map(|state| state.cause)
+    }
+
+    #[test]
+    fn only_a_lasting_cause_counts_and_the_first_progress_ends_it() {
+        for (history, expected) in [
+            (".xx", None),
+            (".xxx", Some(NoLeader)),
+            (".xxxxxx.", None),
+            (".xxxxxx.xx", None),
+            (".q", Some(NoLeader)),
+            (".qx", Some(NoLeader)),
+            (".q.", None),
+            (".dddddd", None),
+            (".bbbbbb", None),
+            (".ss", None),
+            (".sss", Some(StalledDisk)),
+            (".bbbs", Some(StalledDisk)),
+            (".ssssa", None),
+            (".ssassass", None),
+            (".ssssb", None),
+        ] {
+            assert_eq!(after(history), expected, "{history}");
+        }
+    }
+}

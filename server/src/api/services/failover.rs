@@ -1,0 +1,140 @@
+//! [`Failover`]: how a member that is unable to serve sends etcd's Go client to another member.
+//!
+//! That client takes its endpoints in turn, and avoids only one whose connection is broken. But it repeats a call on its next endpoint
+//! after certain errors. `docs/internals/failover.md` describes them, and why each wait has its length.
+//!
+//! **A write must never get [`NO_CONNECTION`] once it may have been proposed,** because the client would send it a second time. So a write is
+//! turned away only by [`ServiceContext::hold_write`], before its handler runs.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use kelson_raft::node::{Inability, Node};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::ServiceContext;
+use crate::rpc::errors::{ClientError, Code, NO_CONNECTION};
+
+/// The request timeout divided by this is the shortest wait before a call is turned away. The Go client makes 100 attempts, so a client with
+/// one endpoint outlasts a longer outage than it would by waiting for the request timeout.
+const WAITS_PER_REQUEST_TIMEOUT: u32 = 70;
+
+/// The time until a read's deadline, divided by this, is the read's wait. Its 100 attempts then last until about that deadline.
+const WAITS_PER_DEADLINE: u32 = 40;
+
+/// Longest wait of a read. A longer one would delay a client that has other endpoints.
+const READ_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The setting and the counter of `--client-failover`.
+#[derive(Default)]
+pub(crate) struct Failover {
+    is_off: AtomicBool,
+    turned_away: AtomicU64,
+}
+
+impl Failover {
+    /// Sets `--client-failover`. Call it before the first request.
+    pub(crate) fn set_enabled(&self, is_enabled: bool) {
+        self.is_off.store(!is_enabled, Ordering::Relaxed);
+    }
+
+    /// Returns the value of `--client-failover`.
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.is_off.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of calls and streams that were turned away since startup.
+    pub(crate) fn turned_away(&self) -> u64 {
+        self.turned_away.load(Ordering::Relaxed)
+    }
+
+    /// Counts a unary call as turned away, and returns the error that makes the Go client repeat it.
+    pub(crate) fn turn_away_call(&self) -> ClientError {
+        self.turn_away(ClientError::other(Code::Unavailable, NO_CONNECTION))
+    }
+
+    /// Counts a stream as turned away, and returns the error that makes the Go client open it again.
+    pub(crate) fn turn_away_stream(&self) -> ClientError {
+        let text = "etcdserver: this member is unable to serve; open the stream on another member";
+        self.turn_away(ClientError::other(Code::Unavailable, text))
+    }
+
+    /// Counts a call or a stream as turned away with `error`, and returns that.
+    pub(crate) fn turn_away(&self, error: ClientError) -> ClientError {
+        self.turned_away.fetch_add(1, Ordering::Relaxed);
+        error
+    }
+}
+
+/// Returns the shortest wait before a call is turned away, which is 100 ms with the default timers.
+pub(crate) fn brief_wait(node: &Node) -> Duration {
+    node.request_timeout() / WAITS_PER_REQUEST_TIMEOUT
+}
+
+/// Returns the wait before a read is turned away whose client gives up after `client_timeout`.
+pub(crate) fn read_wait(node: &Node, client_timeout: Option<Duration>) -> Duration {
+    let share = client_timeout.map_or(READ_WAIT_MAX, |timeout| timeout / WAITS_PER_DEADLINE);
+    share.min(READ_WAIT_MAX).max(brief_wait(node))
+}
+
+/// Resolves when `node` is still unable to serve at the time that `due` returns for that state. With `None`, the state does not count.
+pub(crate) async fn unable_until(node: &Node, due: impl Fn(Inability) -> Option<Instant>) {
+    let mut states = node.inability_changes();
+    loop {
+        let due = (*states.borrow_and_update()).and_then(&due);
+        tokio::select! {
+            biased;
+            Ok(()) = states.changed() => {}
+            Some(()) = OptionFuture::from(due.map(sleep_until)) => return,
+            // The node has stopped, and its calls end for that reason.
+            else => std::future::pending().await,
+        }
+    }
+}
+
+impl ServiceContext {
+    /// Lets a write of the Go client reach its handler, unless this member stays unable to serve for [`brief_wait`].
+    pub(crate) async fn hold_write(&self) -> Result<(), ClientError> {
+        if self.node.inability().is_none() {
+            return Ok(());
+        }
+        let mut states = self.node.inability_changes();
+        let recovery = async { drop(states.wait_for(Option::is_none).await) };
+        // Boxed, so that the future of every other write stays small.
+        let held = Box::pin(timeout(brief_wait(&self.node), recovery));
+        held.await.map_err(|_| self.shared.failover.turn_away_call())
+    }
+
+    /// Runs `waiting`, a step that needs the leader and has no effect. If the caller can try another member, it is turned away once this
+    /// one has been unable to serve for the caller's wait.
+    pub(super) async fn unless_unable<T, E: Into<ClientError>>(
+        &self,
+        waiting: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, ClientError> {
+        let turned_away = self.caller.failover_wait.map(|wait| {
+            let began = Instant::now();
+            unable_until(&self.node, move |state| Some(state.since.max(began) + wait))
+        });
+        tokio::select! {
+            biased;
+            result = waiting => result.map_err(Into::into),
+            Some(()) = OptionFuture::from(turned_away) => Err(self.shared.failover.turn_away_call()),
+        }
+    }
+}
+
+/// Logs one line whenever `node` becomes unable to serve, and one when that ends. It returns when the node stops.
+pub(crate) async fn log_changes(node: Node) {
+    let mut states = node.inability_changes();
+    loop {
+        let Ok(Some(state)) = states.wait_for(Option::is_some).await.map(|state| *state) else {
+            return;
+        };
+        tracing::warn!(cause = %state.cause, "this member is unable to serve writes and linearizable reads");
+        if states.wait_for(Option::is_none).await.is_err() {
+            return;
+        }
+        tracing::info!(took = ?state.since.elapsed(), "this member is able to serve again");
+    }
+}
