@@ -564,6 +564,12 @@ pub const MUTANTS: &[Mutant] = &[
         tests("jepsen", "replicas::a_deposed_leader"),
         120,
     ),
+    by(
+        "pending-write-turned-away",
+        "a write that may have been applied gets the error after which the Go client sends it again",
+        tests("jepsen", "failover::a_write_that_was_forwarded"),
+        120,
+    ),
 ];
 
 #[cfg(test)]

@@ -30,6 +30,8 @@ pub struct Connection {
     pub link: Option<testing::Link>,
     /// How long the client leaves a response unread, which keeps its memory reserved.
     pub read_delay: Duration,
+    /// Whether requests carry the metadata of etcd's Go client, so that a member which is unable to serve turns them away.
+    pub is_go_client: bool,
 }
 
 impl Service<http::Request<tonic::body::Body>> for Connection {
@@ -42,6 +44,13 @@ impl Service<http::Request<tonic::body::Body>> for Connection {
     }
 
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
+        if self.is_go_client {
+            for (name, value) in [("user-agent", "grpc-go/1.82.1"), ("client-api-version", "3.7")] {
+                request
+                    .headers_mut()
+                    .insert(name, http::HeaderValue::from_static(value));
+            }
+        }
         match &self.link {
             Some(link) => link.carry(&mut request),
             None => testing::present_certificate(&mut request, self.user),

@@ -23,6 +23,11 @@ const LEASE_TTLS: [i64; 5] = [6, 7, 10, 25, 3600];
 /// Leases by client: an id is granted once, so that a lease found is always the same lease.
 const LEASES_PER_CLIENT: u64 = 100_000;
 
+/// The text after which etcd's Go client sends any call again. Source: `isSafeRetryMutableRPC` in etcd's `client/v3/retry.go`.
+const NO_CONNECTION: &str = "there is no connection available";
+/// Number of the Go client's attempts, and the pause between two. Source: etcd's `client/v3/options.go`.
+const GO_ATTEMPTS: (usize, Duration) = (100, Duration::from_millis(25));
+
 /// Elements of a list that is full: it is written whole each time.
 const LONGEST_LIST: usize = 30;
 
@@ -71,7 +76,11 @@ impl Client {
                 continue;
             }
             let request = self.request();
-            let outcome = ask(&self.cluster, self.number, member, request.clone()).await;
+            // A client that stays with a sick member finds other faults than one that leaves it, so a third of the clients stay.
+            let outcome = match (self.plan.seed + u64::from(self.number)) % 3 {
+                0 => ask(&self.cluster, self.number, member, request.clone()).await,
+                _ => ask_like_go(&self.cluster, self.number, member, request.clone()).await,
+            };
             if let Some(Outcome::Ok(response)) = outcome {
                 self.remember(&request, &response);
             }
@@ -283,7 +292,41 @@ impl Client {
 
 /// Asks a member and records it. None: the member ended, and nobody knows.
 pub async fn ask(cluster: &Cluster, client: u32, member: u64, request: Request) -> Option<Outcome> {
-    let (connection, gone) = cluster.connect(member, ROOT)?;
+    attempt(cluster, client, member, request, false).await
+}
+
+/// As [`ask`], for etcd's Go client with all endpoints. It begins at member `first`, and takes the next whenever one turns the call away.
+pub async fn ask_like_go(cluster: &Cluster, client: u32, first: u64, request: Request) -> Option<Outcome> {
+    let (attempts, pause) = GO_ATTEMPTS;
+    let members = cluster.members();
+    let turns = std::iter::once(first)
+        .chain(members.clone().filter(|member| *member > first))
+        .chain(members.cycle());
+    let mut outcome = None;
+    for member in turns.take(attempts) {
+        // The client skips an endpoint whose connection is broken.
+        if cluster.member(member).is_none() {
+            continue;
+        }
+        outcome = attempt(cluster, client, member, request.clone(), true).await;
+        if !matches!(&outcome, Some(Outcome::Failed { text, .. }) if text == NO_CONNECTION) {
+            break;
+        }
+        tokio::time::sleep(pause).await;
+    }
+    outcome
+}
+
+/// Makes one call and records it. A call that is turned away counts as one that has had no effect, so the checkers find any that has.
+async fn attempt(
+    cluster: &Cluster,
+    client: u32,
+    member: u64,
+    request: Request,
+    is_go_client: bool,
+) -> Option<Outcome> {
+    let (mut connection, gone) = cluster.connect(member, ROOT)?;
+    connection.is_go_client = is_go_client;
     let node = cluster.node(member)?;
     let is_auth_enabled = || node.reader().is_auth_enabled();
     let recorder = &cluster.inner.recorder;
@@ -293,6 +336,10 @@ pub async fn ask(cluster: &Cluster, client: u32, member: u64, request: Request) 
         () = gone.wait() => None,
         outcome = cluster.within(member, api::answer(&connection, is_auth_enabled, &request)) => Some(outcome),
     };
+    let outcome = outcome.map(|outcome| match outcome {
+        Outcome::Unknown { code, text } if text == NO_CONNECTION => Outcome::Failed { code, text },
+        other => other,
+    });
     let recorded = outcome
         .clone()
         .unwrap_or_else(|| api::unknown("the member ended"));

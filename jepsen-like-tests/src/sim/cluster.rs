@@ -277,6 +277,7 @@ impl Cluster {
             router: present.router.clone()?,
             user,
             link: None,
+            is_go_client: false,
             read_delay: Duration::from_millis(self.inner.read_delays.lock().below(longest + 1)),
         };
         Some((connection, present.gone.clone()))

@@ -9,6 +9,7 @@ use pb::lease_client::LeaseClient;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, sleep};
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::metadata::MetadataValue;
 
 use super::api::Connection;
 use super::cluster::Cluster;
@@ -29,12 +30,15 @@ pub(super) struct Holders {
 }
 
 impl Holders {
-    /// Grants `count` leases of `ttl` seconds through `member`, which must be running.
-    pub(super) async fn grant(cluster: &Cluster, member: u64, count: i64, ttl: i64) -> Self {
-        let (connection, _) = cluster.connect(member, ROOT).expect("the member runs");
-        let client = LeaseClient::new(connection);
+    /// Grants `count` leases of `ttl` seconds through the first of `members`, to be renewed through the second. Both must be running.
+    pub(super) async fn grant(cluster: &Cluster, members: [u64; 2], count: i64, ttl: i64) -> Self {
+        let [granter, client] = members.map(|member| {
+            let (mut connection, _) = cluster.connect(member, ROOT).expect("the member runs");
+            connection.is_go_client = true;
+            LeaseClient::new(connection)
+        });
         let grants = futures::stream::iter(1..=count).map(|id| {
-            let mut client = client.clone();
+            let mut client = granter.clone();
             async move {
                 let granted = client.lease_grant(pb::LeaseGrantRequest { id, ttl }).await;
                 granted.expect("the grant succeeds");
@@ -69,9 +73,10 @@ impl Holders {
     /// Like the Go client, it repeats a renewal in every round until a response arrives. Returns when the stream fails.
     async fn renew_on_one_stream(&mut self) -> Option<()> {
         let (requests, outgoing) = mpsc::unbounded_channel();
-        let opened = self
-            .client
-            .lease_keep_alive(UnboundedReceiverStream::new(outgoing));
+        let mut request = tonic::Request::new(UnboundedReceiverStream::new(outgoing));
+        // The Go client requires a leader on every keepalive stream.
+        (request.metadata_mut()).insert("hasleader", MetadataValue::from_static("true"));
+        let opened = self.client.lease_keep_alive(request);
         let (mut replies, mut rounds) = (opened.await.ok()?.into_inner(), interval(ROUND_EVERY));
         loop {
             tokio::select! {

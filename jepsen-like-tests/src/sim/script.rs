@@ -7,12 +7,12 @@ use std::time::Duration;
 use kelson_raft::error::{ChangeError, TransferError};
 use kelson_raft::health::MemberHealth;
 use kelson_raft::membership::MemberChange;
-use kelson_raft::node::{Node, NodeStatus};
+use kelson_raft::node::{InabilityCause, Node, NodeStatus};
 use kelson_storage::testing::{DiskError, FaultyDisk};
 use tokio::time::{sleep, timeout};
 
 use super::blocking::Stalls;
-use super::clients::ask;
+use super::clients::{ask, ask_like_go};
 use super::cluster::{Cluster, Death};
 use super::holders::Holders;
 use super::invariants::Invariants;
@@ -242,16 +242,16 @@ impl Script {
         self.call(member, grant).await.expect("the grant succeeds");
     }
 
-    /// Grants `count` leases of `ttl` seconds through `member`, and renews them as etcd's Go client does while `action` runs. Returns the
+    /// Grants `count` leases of `ttl` seconds through the first of `members`, and renews them through the second as etcd's Go client does while `action` runs. Returns the
     /// longest time for which any lease went without an acknowledged renewal. No lease may expire.
     pub async fn hold_leases(
         &self,
-        member: u64,
+        members: [u64; 2],
         count: i64,
         ttl: i64,
         action: impl Future<Output = ()>,
     ) -> Duration {
-        let mut holders = Holders::grant(&self.cluster, member, count, ttl).await;
+        let mut holders = Holders::grant(&self.cluster, members, count, ttl).await;
         tokio::select! {
             biased;
             () = action => {}
@@ -322,6 +322,32 @@ impl Script {
         self.cluster.inner.network.mend_all();
     }
 
+    /// Returns why `member`, which must be running, is unable to serve; `None` if it is able to.
+    pub fn inability(&self, member: u64) -> Option<InabilityCause> {
+        let node = self.cluster.node(member).expect("the member runs");
+        node.inability().map(|state| state.cause)
+    }
+
+    /// Returns the revision of the store of `member`, which must be running.
+    pub fn revision(&self, member: u64) -> u64 {
+        self.cluster
+            .node(member)
+            .expect("the member runs")
+            .reader()
+            .revision()
+    }
+
+    /// As [`Script::try_put`], for etcd's Go client with all endpoints, whose turn falls on `member` first.
+    pub async fn put_like_go(&self, member: u64, value: &str) -> Result<(), String> {
+        let request = Request::Put(put_of(value));
+        response_of(ask_like_go(&self.cluster, self.new_client(), member, request).await).map(drop)
+    }
+
+    /// As [`Script::get`], for that client.
+    pub async fn get_like_go(&self, member: u64) -> Result<String, String> {
+        response_of(ask_like_go(&self.cluster, self.new_client(), member, read_of(false)).await).map(value_of)
+    }
+
     /// Writes the one key of the script through `member`. The write must succeed.
     pub async fn put(&self, member: u64, value: &str) {
         self.try_put(member, value).await.expect("the write succeeds");
@@ -329,12 +355,7 @@ impl Script {
 
     /// Writes the one key of the script through `member`. The error is the text that a client gets.
     pub async fn try_put(&self, member: u64, value: &str) -> Result<(), String> {
-        let put = Put {
-            key: "key".into(),
-            value: value.into(),
-            ..Put::default()
-        };
-        self.call(member, Request::Put(put)).await.map(drop)
+        self.call(member, Request::Put(put_of(value))).await.map(drop)
     }
 
     /// Sends a put through `member` that enters the log and then fails, because its lease does not exist.
@@ -360,26 +381,15 @@ impl Script {
     }
 
     async fn read(&self, member: u64, serializable: bool) -> Result<String, String> {
-        let range = Range {
-            key: "key".into(),
-            serializable,
-            ..Range::default()
-        };
-        match self.call(member, Request::Range(range)).await? {
-            Response::Range(found) => Ok(found.kvs.iter().map(|pair| pair.value.text()).collect()),
-            other => panic!("not a range's response: {other:?}"),
-        }
+        self.call(member, read_of(serializable)).await.map(value_of)
     }
 
     async fn call(&self, member: u64, request: Request) -> Result<Response, String> {
-        let client = self.cluster.inner.recorder.number() as u32;
-        match ask(&self.cluster, client, member, request)
-            .await
-            .expect("the member runs")
-        {
-            Outcome::Ok(response) => Ok(response),
-            Outcome::Failed { text, .. } | Outcome::Unknown { text, .. } => Err(text),
-        }
+        response_of(ask(&self.cluster, self.new_client(), member, request).await)
+    }
+
+    fn new_client(&self) -> u32 {
+        self.cluster.inner.recorder.number() as u32
     }
 
     /// Adds `learner` through `member`, and does not start it.
@@ -427,5 +437,36 @@ impl Script {
         on_member(&self.cluster, member, change)
             .await
             .expect("the member runs")
+    }
+}
+
+fn put_of(value: &str) -> Put {
+    Put {
+        key: "key".into(),
+        value: value.into(),
+        ..Put::default()
+    }
+}
+
+fn read_of(serializable: bool) -> Request {
+    Request::Range(Range {
+        key: "key".into(),
+        serializable,
+        ..Range::default()
+    })
+}
+
+fn value_of(response: Response) -> String {
+    match response {
+        Response::Range(found) => found.kvs.iter().map(|pair| pair.value.text()).collect(),
+        other => panic!("not a range's response: {other:?}"),
+    }
+}
+
+/// Returns the response of a call to a member that must be running. The error is the text that a client gets.
+fn response_of(outcome: Option<Outcome>) -> Result<Response, String> {
+    match outcome.expect("the member runs") {
+        Outcome::Ok(response) => Ok(response),
+        Outcome::Failed { text, .. } | Outcome::Unknown { text, .. } => Err(text),
     }
 }

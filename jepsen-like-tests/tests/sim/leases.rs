@@ -68,7 +68,9 @@ fn five_thousand_holders_keep_their_leases_through_an_election_on_disks_with_fsy
             cluster.kill(leader);
             sleep(50 * SECOND).await;
         };
-        let longest_wait = cluster.hold_leases(leader % 3 + 1, 5000, TTL, election).await;
+        let longest_wait = cluster
+            .hold_leases([leader, leader % 3 + 1], 5000, TTL, election)
+            .await;
         assert!(longest_wait < TTL as u32 * SECOND, "{longest_wait:?}");
     });
 }

@@ -17,6 +17,7 @@ use kelson_jepsen::sim::plan::{FaultKind, Plan};
 
 mod archive;
 mod availability;
+mod failover;
 mod flood;
 mod handovers;
 mod healed;
