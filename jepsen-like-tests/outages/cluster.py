@@ -75,8 +75,16 @@ class Cluster:
     """Starts on a fast network and fast disks. `prepare` and `slow_down_disks` bring the environment about."""
 
     def __init__(
-        self, binary: Path, environment: Environment, certificate_seconds: int = DAY_SECONDS, *, may_stall: bool = False
+        self,
+        binary: Path,
+        environment: Environment,
+        certificate_seconds: int = DAY_SECONDS,
+        *,
+        may_stall: bool = False,
+        client_tls_port: int | None = None,
     ) -> None:
+        """With `client_tls_port`, each member also serves clients there, with the certificate that the peers use."""
+        self._client_tls_port = client_tls_port
         self.environment = environment
         self.is_kelson = "kelson" in subprocess.check_output([binary, "--version"], text=True).lower()
         Path("data").mkdir()
@@ -97,10 +105,15 @@ class Cluster:
         scheme = "https" if self.certificates else "http"
         urls = [f"{scheme}://{host.name if self.environment.has_names else host.peer_address}:2380" for host in self.hosts]
         host = self.hosts[number]
+        client_urls, client_tls = f"http://{host.client_address}:2379", []
+        if self._client_tls_port:
+            client_urls += f",https://{host.client_address}:{self._client_tls_port}"
+            client_tls = ["--cert-file=pki/peer.crt", "--key-file=pki/peer.key"]
         return [
             f"--name=m{number}",
             f"--data-dir=data/m{number}",
-            f"--listen-client-urls=http://{host.client_address}:2379",
+            f"--listen-client-urls={client_urls}",
+            *client_tls,
             *self._role(number),
             f"--listen-peer-urls={scheme}://{host.peer_address}:2380",
             f"--initial-advertise-peer-urls={urls[number]}",

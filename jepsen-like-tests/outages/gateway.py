@@ -25,6 +25,15 @@ class Endpoint:
 
     def call(self, path: str, body: Json | None, timeout_seconds: float) -> Json:
         """Posts `body`, or gets `path` if there is none."""
+        text = self.call_for_text(path, body, timeout_seconds)
+        try:
+            answer: Json = json.loads(text)
+        except ValueError as error:
+            raise CallError(f"{path}: not JSON: {text[:200]!r}") from error
+        return answer
+
+    def call_for_text(self, path: str, body: Json | None, timeout_seconds: float) -> str:
+        """As `call`, for a response of any format."""
         try:
             connection = self._idle.pop()
         except IndexError:
@@ -43,11 +52,7 @@ class Endpoint:
         self._idle.append(connection)
         if response.status >= 300:
             raise CallError(f"{path}: {response.status} {' '.join(text.split())[:200]}")
-        try:
-            answer: Json = json.loads(text)
-        except ValueError as error:
-            raise CallError(f"{path}: not JSON: {text[:200]!r}") from error
-        return answer
+        return text
 
 
 def retry(function: Callable[[], Result], seconds: float) -> Result:

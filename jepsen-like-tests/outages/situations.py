@@ -25,6 +25,7 @@ Action = Literal[
     "resume",
     "move-leader",
     "isolate",
+    "split",
     "drop-sent",
     "drop-received",
     "cut-link",

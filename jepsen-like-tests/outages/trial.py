@@ -78,6 +78,9 @@ def perform(step: Step, cluster: Cluster) -> None:
             cluster.move_leader(step.members[0])
         case "isolate":
             router.cut = outgoing | {(receiver, sender) for sender, receiver in outgoing}
+        case "split":
+            crossing = {(sender, receiver) for sender, receiver in outgoing if receiver not in step.members}
+            router.cut = crossing | {(receiver, sender) for sender, receiver in crossing}
         case "drop-sent":
             router.cut = outgoing
         case "drop-received":

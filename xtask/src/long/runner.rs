@@ -129,14 +129,23 @@ impl Runner {
             .collect()
     }
 
-    /// Returns the commands that fetch the reference, build the server and run the outage suite.
+    /// Returns the commands that fetch the reference, build the server and run the outage suite and its application.
     fn outages(&self) -> Vec<Command> {
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "reference"]);
         let mut suite = Command::new("python3");
         suite.arg("jepsen-like-tests/outages/suite.py");
         suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
-        vec![fetch, build_server(), suite]
+        let mut application = Command::new("python3");
+        application.args([
+            "jepsen-like-tests/outages/application.py",
+            "--control",
+            "target/peers/etcd",
+        ]);
+        application
+            .arg("--kelson")
+            .arg(self.xtask.with_file_name("kelson"));
+        vec![fetch, build_server(), suite, application]
     }
 
     /// Returns the commands that build the server as `cargo install` does, and run `kelson-bench` on it.

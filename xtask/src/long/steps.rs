@@ -248,7 +248,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "outages",
-        help: "write gaps and leases in 92 situations, compared with etcd (needs root and Go)",
+        help: "write gaps and leases in 92 situations, and an application on the Go client, compared with etcd (needs root and Go)",
         action: Action::Outages,
     },
     Step {

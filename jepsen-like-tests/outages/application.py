@@ -1,0 +1,266 @@
+#!/usr/bin/env python3
+"""What an application on etcd's Go client sees while one member is sick, or while the whole cluster is in trouble.
+
+Two copies of the program in go_application/ run at once. One has all endpoints, and the other has only the last member, which is never the
+sick one. While a minority is sick, no request of either may fail that starts more than 2 s after the sick member has stopped serving, no
+watch may be silent for more than 6 s, and no lease may be lost. While all members are in trouble, Kelson must do about as well as each
+control. No write may ever happen twice, and no event may be missed or repeated.
+
+It needs root, Go, ip, unshare and openssl. The logs of a failure are kept.
+"""
+
+import argparse
+import http.client
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from cluster import Cluster
+from gateway import Endpoint, Json
+from load import Writer, put
+from sandbox import RunError, Sandboxes
+from situations import Environment, Step
+from suite import positive, seeds
+from trial import log, perform
+
+HERE = Path(__file__).resolve().parent
+TARGET = HERE.parents[1] / "target"
+FAULT_SECONDS = 30
+# The application runs for this long before the fault, and after it.
+BEFORE_SECONDS, AFTER_SECONDS = 3, 10
+# What docs/guarantees.md promises while a minority is sick.
+FAILING_SECONDS, SILENCE_SECONDS = 2, 6
+SLOW_SECONDS = 1
+# The failed requests that chance can add in a comparison with a control: those of half a second.
+FAILURES_SLACK = 11
+PASSWORD = "password"
+TLS_PORT = 2479
+ENDPOINTS = ("all endpoints", "one endpoint")
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """One fault. Member 0 leads. `sick` is a member that the fault stops, or `None` if the fault concerns all alike."""
+
+    name: str
+    fault: Step
+    sick: int | None
+    environment: Environment
+    has_password: bool = False
+    client_version: str = "3.7"
+
+
+@dataclass(frozen=True)
+class Experience:
+    """What one copy of the application saw."""
+
+    requests: int
+    failed: int
+    # The failed requests that started more than `FAILING_SECONDS` after the sick member had stopped serving.
+    failed_late: int
+    slow: int
+    silence_seconds: float
+    lost_leases: int
+    repeated_writes: int
+    wrong_events: int
+
+    def __str__(self) -> str:
+        return (
+            f"{self.failed} of {self.requests} failed ({self.failed_late} late), {self.slow} above {SLOW_SECONDS} s, "
+            f"watch silent {self.silence_seconds:.1f} s, {self.lost_leases} leases lost, {self.repeated_writes} writes repeated"
+        )
+
+
+def scenarios() -> list[Scenario]:
+    three, five, everyone = Environment(), Environment(size=5), (0, 1, 2)
+    sick = [
+        Scenario("a follower is cut off", Step("isolate", (1,), FAULT_SECONDS), 1, three),
+        Scenario("the leader is cut off", Step("isolate", (0,), FAULT_SECONDS), 0, three),
+        Scenario("the leader receives nothing", Step("drop-received", (0,), FAULT_SECONDS), 0, three),
+        Scenario("a follower's disk hangs", Step("stall-disk", (1,), FAULT_SECONDS), 1, three),
+        Scenario("the leader's disk hangs", Step("stall-disk", (0,), FAULT_SECONDS), 0, three),
+    ]
+    secured = Environment(has_tls=True)
+    return [
+        *sick,
+        *(replace(one, name=f"{one.name}, TLS and a password", environment=secured, has_password=True) for one in sick),
+        *(replace(one, name=f"{one.name}, five members", environment=five) for one in sick),
+        *(replace(one, name=f"{one.name}, client 3.5", client_version="3.5") for one in sick),
+        Scenario("a follower sends nothing", Step("drop-sent", (1,), FAULT_SECONDS), 1, three),
+        Scenario("the leader and a follower are cut off together", Step("split", (0, 1), FAULT_SECONDS), 1, five),
+        *(Scenario(f"all links are cut for {time} s", Step("isolate", everyone, time), None, three) for time in (3, 10, 40)),
+        Scenario("all disks hang for 10 s", Step("stall-disk", everyone, 10), None, three),
+        Scenario("all disks are slow", Step("restore-links", (), 15), None, Environment(fsync_ms=600, slow=everyone)),
+        Scenario("the leader dies, at round trips of 300 ms", Step("kill", (0,), 15), None, Environment(round_trip_ms=300)),
+    ]
+
+
+def build(client_version: str, directory: Path) -> Path:
+    """Builds the application with the newest release of a client's minor version, or with the one that its go.mod names."""
+    program, source = directory / f"application-{client_version}", directory / f"source-{client_version}"
+    shutil.copytree(HERE / "go_application", source)
+    if f"client/v3 v{client_version}." not in (source / "go.mod").read_text():
+        (source / "go.mod").unlink()
+        for words in (["mod", "init", "application"], ["get", f"go.etcd.io/etcd/client/v3@v{client_version}"], ["mod", "tidy"]):
+            subprocess.run(["go", *words], cwd=source, check=True, capture_output=True)
+    subprocess.run(["go", "build", "-o", program], cwd=source, check=True)
+    return program
+
+
+def enable_auth(endpoint: Endpoint) -> dict[str, str]:
+    """Gives root a password, and returns the header that identifies root."""
+    root = {"name": "root", "password": PASSWORD}
+    endpoint.call("/v3/auth/user/add", root, 10)
+    endpoint.call("/v3/auth/role/add", {"name": "root"}, 10)
+    endpoint.call("/v3/auth/user/grant", {"user": "root", "role": "root"}, 10)
+    endpoint.call("/v3/auth/enable", {}, 10)
+    return {"Authorization": endpoint.call("/v3/auth/authenticate", root, 10)["token"]}
+
+
+def start_application(program: Path, scenario: Scenario, addresses: list[str]) -> subprocess.Popen[str]:
+    """Returns once the application is at work."""
+    urls = [f"https://{address}:{TLS_PORT}" if scenario.environment.has_tls else f"http://{address}:2379" for address in addresses]
+    flags = [f"--endpoints={','.join(urls)}", f"--prefix=application-{len(urls)}"]
+    if scenario.environment.has_tls:
+        flags += ["--ca-file=pki/ca.crt", "--server-name=m0.outages.test"]
+    if scenario.has_password:
+        flags.append(f"--password={PASSWORD}")
+    process = subprocess.Popen([program, *flags], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    if not process.stdout or process.stdout.readline() != "ready\n":
+        raise RunError("the application did not start")
+    return process
+
+
+def summarize(report: Json, stopped_serving: float) -> Experience:
+    """`stopped_serving` is in seconds since the Unix epoch."""
+    failed = [request for request in report["requests"] if request["error"]]
+    for request in failed:
+        log(f"a request that started {request['start'] - stopped_serving:.2f} s after the member stopped serving: {request['error']}")
+    return Experience(
+        requests=len(report["requests"]),
+        failed=len(failed),
+        failed_late=sum(request["start"] > stopped_serving + FAILING_SECONDS for request in failed),
+        slow=sum(request["seconds"] > SLOW_SECONDS for request in report["requests"]),
+        silence_seconds=report["silence_seconds"],
+        lost_leases=report["lost_leases"],
+        repeated_writes=report["repeated_writes"],
+        wrong_events=report["wrong_events"],
+    )
+
+
+def run(trial: tuple[Path, Path, Scenario]) -> list[Json]:
+    """Takes the server, the application and the scenario. Returns the fields of an `Experience` for each of `ENDPOINTS`."""
+    binary, program, scenario = trial
+    tls_port = TLS_PORT if scenario.environment.has_tls else None
+    cluster = Cluster(binary, scenario.environment, may_stall=scenario.fault.action == "stall-disk", client_tls_port=tls_port)
+    cluster.prepare()
+    headers = enable_auth(cluster.members[0].endpoint) if scenario.has_password else {}
+    addresses = [host.client_address for host in cluster.hosts]
+    applications = [start_application(program, scenario, chosen) for chosen in (addresses, addresses[-1:])]
+    # A member whose disk hangs serves from memory for a while. Writes through the gateway, which are never turned away, show for how long.
+    gateway = Endpoint(partial(http.client.HTTPConnection, addresses[scenario.sick or 0], 2379), headers)
+    probe = Writer("probe/", partial(put, gateway))
+    cluster.slow_down_disks()
+    time.sleep(BEFORE_SECONDS)
+
+    log(scenario.name)
+    began = time.monotonic()
+    perform(scenario.fault, cluster)
+    time.sleep(scenario.fault.wait_seconds)
+    served = [write.acknowledged for write in probe.writes if write.acknowledged < began + scenario.fault.wait_seconds - 1]
+    stopped_serving = max([began, *served]) + time.time() - time.monotonic()
+    probe.stopped.set()
+    cluster.heal()
+    for disk in cluster.stallable_disks:
+        disk.delay_seconds = 0
+    time.sleep(AFTER_SECONDS)
+
+    reports = [json.loads(application.communicate("")[0]) for application in applications]
+    if violations := cluster.violations():
+        raise RunError("; ".join(violations))
+    return [vars(summarize(report, stopped_serving)) for report in reports]
+
+
+def failures(scenario: Scenario, kelson: Experience, controls: list[Experience]) -> list[str]:
+    checks = [(kelson.repeated_writes > 0, "a write happened twice"), (kelson.wrong_events > 0, "an event was missed or repeated")]
+    if scenario.sick is not None:
+        checks += [
+            (kelson.failed_late > 0, "requests kept failing"),
+            (kelson.silence_seconds > SILENCE_SECONDS, "a watch was silent for too long"),
+            (kelson.lost_leases > 0, "a lease was lost"),
+        ]
+    else:
+        checks += [
+            (any(kelson.failed > control.failed * 1.1 + FAILURES_SLACK for control in controls), "more requests failed than on a control"),
+            (any(kelson.lost_leases > control.lost_leases for control in controls), "more leases were lost than on a control"),
+        ]
+    return [text for has_failed, text in checks if has_failed]
+
+
+def judge(number: int, servers: list[Path], program: Path, sandboxes: Sandboxes, logs: Path) -> bool:
+    """Plays a scenario on Kelson, which is the first of `servers`, and on the controls. Prints the result, and returns whether it passed."""
+    scenario, lines, found = scenarios()[number - 1], [], []
+    try:
+        results = [
+            sandboxes.call(run, (server, program, scenario), logs / f"scenario-{number}" / f"{place}-{server.name}")
+            for place, server in enumerate(servers)
+        ]
+        for place, endpoints in enumerate(ENDPOINTS):
+            seen = [Experience(**result[place]) for result in results]
+            lines += [f"    {endpoints}, {server.name}: {experience}" for server, experience in zip(servers, seen, strict=True)]
+            found += [f"with {endpoints}, {failure}" for failure in failures(scenario, seen[0], seen[1:])]
+    except RunError as error:
+        found.append(str(error))
+    print("\n".join([f"{'FAILED' if found else 'ok':6} {number:2} {'; '.join([scenario.name, *found])}", *lines]), flush=True)
+    return not found
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add, numbers = parser.add_argument, range(1, len(scenarios()) + 1)
+    add("--scenarios", type=seeds, default=list(numbers), metavar="A..B,C", help="both ends count (default: all)")
+    add("--jobs", type=positive, default=3, metavar="N", help="scenarios at a time (default: 3)")
+    add("--kelson", type=Path, default=TARGET / "release/kelson", metavar="PATH", help="default: target/release/kelson")
+    add("--control", type=Path, action="append", default=[], metavar="PATH", help="etcd or another release; may be repeated")
+    add("--keep", action="store_true", help="also keep the logs of a run that passes")
+    add("--list", action="store_true", help="print the scenarios, and run nothing")
+    arguments = parser.parse_args()
+    if not set(arguments.scenarios) <= set(numbers):
+        parser.error(f"there are {len(numbers)} scenarios")
+    chosen = {number: scenarios()[number - 1] for number in arguments.scenarios}
+    if arguments.list:
+        print("\n".join(f"{number:2} {scenario.name}" for number, scenario in chosen.items()))
+        return 0
+    servers = [server.resolve() for server in (arguments.kelson, *arguments.control)]
+    for server in servers:
+        if not shutil.which(server):
+            parser.error(f"{server} is not an executable file")
+
+    logs = Path(tempfile.mkdtemp(prefix="kelson-application-"))
+    programs = {version: build(version, logs) for version in {scenario.client_version for scenario in chosen.values()}}
+    try:
+        # The sandboxes end first, so that the pool has nothing to wait for after Ctrl-C.
+        with ThreadPoolExecutor(arguments.jobs) as pool, Sandboxes() as sandboxes:
+            passed = list(pool.map(lambda number: judge(number, servers, programs[chosen[number].client_version], sandboxes, logs), chosen))
+    except KeyboardInterrupt:
+        return 130
+    if all(passed) and not arguments.keep:
+        shutil.rmtree(logs)
+    else:
+        print(f"logs: {logs}")
+    print(f"{sum(passed)} passed, {passed.count(False)} failed")
+    return 0 if all(passed) else 1
+
+
+if __name__ == "__main__":
+    # The sandbox imports this file by its name, and must find the scenario's class under that name.
+    import application
+
+    sys.exit(application.main())
