@@ -55,6 +55,8 @@ class Scenario:
     environment: Environment
     has_password: bool = False
     client_version: str = "3.7"
+    # The time in which requests may fail, after the sick member has stopped serving.
+    failing_seconds: float = FAILING_SECONDS
 
 
 @dataclass(frozen=True)
@@ -63,7 +65,7 @@ class Experience:
 
     requests: int
     failed: int
-    # The failed requests that started more than `FAILING_SECONDS` after the sick member had stopped serving.
+    # The failed requests that started after the scenario's `failing_seconds` had passed.
     failed_late: int
     slow: int
     silence_seconds: float
@@ -93,7 +95,8 @@ def scenarios() -> list[Scenario]:
         *(replace(one, name=f"{one.name}, TLS and a password", environment=secured, has_password=True) for one in sick),
         *(replace(one, name=f"{one.name}, five members", environment=five) for one in sick),
         *(replace(one, name=f"{one.name}, client 3.5", client_version="3.5") for one in sick),
-        Scenario("a follower sends nothing", Step("drop-sent", (1,), FAULT_SECONDS), 1, three),
+        # It goes on hearing the leader until TCP stops for want of acknowledgments, or the leader finds the connection silent.
+        Scenario("a follower sends nothing", Step("drop-sent", (1,), FAULT_SECONDS), 1, three, failing_seconds=5),
         Scenario("the leader and a follower are cut off together", Step("split", (0, 1), FAULT_SECONDS), 1, five),
         *(Scenario(f"all links are cut for {time} s", Step("isolate", everyone, time), None, three) for time in (3, 10, 40)),
         Scenario("all disks hang for 10 s", Step("stall-disk", everyone, 10), None, three),
@@ -129,7 +132,7 @@ def start_application(program: Path, scenario: Scenario, addresses: list[str]) -
     urls = [f"https://{address}:{TLS_PORT}" if scenario.environment.has_tls else f"http://{address}:2379" for address in addresses]
     flags = [f"--endpoints={','.join(urls)}", f"--prefix=application-{len(urls)}"]
     if scenario.environment.has_tls:
-        flags += ["--ca-file=pki/ca.crt", "--server-name=m0.outages.test"]
+        flags.append("--ca-file=pki/ca.crt")
     if scenario.has_password:
         flags.append(f"--password={PASSWORD}")
     process = subprocess.Popen([program, *flags], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -138,7 +141,7 @@ def start_application(program: Path, scenario: Scenario, addresses: list[str]) -
     return process
 
 
-def summarize(report: Json, stopped_serving: float) -> Experience:
+def summarize(report: Json, stopped_serving: float, failing_seconds: float) -> Experience:
     """`stopped_serving` is in seconds since the Unix epoch."""
     failed = [request for request in report["requests"] if request["error"]]
     for request in failed:
@@ -146,7 +149,7 @@ def summarize(report: Json, stopped_serving: float) -> Experience:
     return Experience(
         requests=len(report["requests"]),
         failed=len(failed),
-        failed_late=sum(request["start"] > stopped_serving + FAILING_SECONDS for request in failed),
+        failed_late=sum(request["start"] > stopped_serving + failing_seconds for request in failed),
         slow=sum(request["seconds"] > SLOW_SECONDS for request in report["requests"]),
         silence_seconds=report["silence_seconds"],
         lost_leases=report["lost_leases"],
@@ -185,7 +188,7 @@ def run(trial: tuple[Path, Path, Scenario]) -> list[Json]:
     reports = [json.loads(application.communicate("")[0]) for application in applications]
     if violations := cluster.violations():
         raise RunError("; ".join(violations))
-    return [vars(summarize(report, stopped_serving)) for report in reports]
+    return [vars(summarize(report, stopped_serving, scenario.failing_seconds)) for report in reports]
 
 
 def failures(scenario: Scenario, kelson: Experience, controls: list[Experience]) -> list[str]:

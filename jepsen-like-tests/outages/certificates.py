@@ -44,7 +44,7 @@ class Certificates:
     def __init__(self, hosts: list[Host], lifetime_seconds: int) -> None:
         Path("pki").mkdir()
         Path("pki/index").touch()
-        names = ", ".join(f"DNS:{host.name}, IP:{host.peer_address}" for host in hosts)
+        names = ", ".join(f"DNS:{host.name}, IP:{host.peer_address}, IP:{host.client_address}" for host in hosts)
         Path("pki/ca.cnf").write_text(CONFIGURATION.format(names=names))
         request = ["openssl", "req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
         command(*request, "-x509", "-subj", "/CN=ca", "-keyout", "pki/ca.key", "-out", "pki/ca.crt")

@@ -68,13 +68,12 @@ func main() {
 	endpoints := flag.String("endpoints", "", "the members' client URLs, separated by commas")
 	prefix := flag.String("prefix", "application", "the prefix of all keys")
 	caFile := flag.String("ca-file", "", "the CA of the members' certificate")
-	serverName := flag.String("server-name", "", "a name in that certificate")
 	password := flag.String("password", "", "the password of the user root")
 	flag.Parse()
 
 	config := clientv3.Config{Endpoints: strings.Split(*endpoints, ","), DialTimeout: settleTime, Logger: zap.NewNop()}
 	if *caFile != "" {
-		config.TLS = &tls.Config{RootCAs: x509.NewCertPool(), ServerName: *serverName}
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
 		config.TLS.RootCAs.AppendCertsFromPEM(must(os.ReadFile(*caFile)))
 	}
 	if *password != "" {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kelson_jepsen::sim::plan::Plan;
 use kelson_jepsen::sim::script::Script;
-use kelson_raft::node::InabilityCause::{NoLeader, StalledDisk};
+use kelson_raft::node::InabilityCause::{MissingEntries, NoLeader, StalledDisk};
 use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -91,6 +91,22 @@ fn a_follower_whose_disk_hangs_is_unable_only_once_it_falls_behind_and_still_ren
             .hold_leases([leader, follower], 1, 6, sleep(20 * SECOND))
             .await;
         assert!(longest_wait < 3 * SECOND, "{longest_wait:?}");
+    });
+}
+
+#[test]
+fn a_follower_that_hears_heartbeats_and_gets_no_entries_is_unable_until_they_arrive() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let follower = leader % 3 + 1;
+        cluster.drop_large_segments(leader, follower, 1400);
+        super::links::put_large(cluster, leader).await;
+        sleep(SECOND * 3 / 2).await;
+        assert_eq!(cluster.inability(follower), Some(MissingEntries));
+        assert_is_sent_elsewhere(cluster, follower).await;
+        cluster.heal();
+        cluster.until(|| cluster.inability(follower).is_none()).await;
+        assert_eq!(cluster.get(follower).await.as_deref(), Ok("moved"));
     });
 }
 

@@ -27,6 +27,8 @@ pub enum InabilityCause {
     NoLeader,
     /// The member's stalled disk keeps it from applying committed entries. It still forwards lease renewals.
     StalledDisk,
+    /// The member hears a leader, and the committed entries that it lacks do not arrive. It still forwards lease renewals.
+    MissingEntries,
 }
 
 impl fmt::Display for InabilityCause {
@@ -34,6 +36,7 @@ impl fmt::Display for InabilityCause {
         formatter.write_str(match self {
             Self::NoLeader => "it has no contact with a leader that has a quorum",
             Self::StalledDisk => "its stalled disk keeps it from applying committed writes",
+            Self::MissingEntries => "the leader's committed writes have not reached it",
         })
     }
 }
@@ -47,6 +50,8 @@ pub(super) struct Signs {
     pub(super) has_leader_lost_quorum: bool,
     /// The index of the newest applied entry.
     pub(super) applied: u64,
+    /// The index up to which this member has the committed entries.
+    pub(super) received: u64,
     /// The highest index that is known to be committed.
     pub(super) committed: u64,
 }
@@ -84,18 +89,14 @@ impl Ability {
         } else {
             self.sweeps_without_contact = self.sweeps_without_contact.saturating_add(1);
         }
-        if signs.applied > self.applied || signs.applied >= signs.committed {
-            (self.applied, self.sweeps_without_apply) = (signs.applied, 0);
-        } else {
-            self.sweeps_without_apply = self.sweeps_without_apply.saturating_add(1);
-        }
-        self.publish(has_stalled, now);
+        self.sweeps_without_apply = self.sweeps_without_apply.saturating_add(1);
+        self.judge(signs, has_stalled, now);
     }
 
     /// Records that a leader has become known, which is contact with it.
-    pub(super) fn leader_found(&mut self, has_stalled: impl FnOnce() -> bool, now: Instant) {
+    pub(super) fn leader_found(&mut self, signs: Signs, has_stalled: impl FnOnce() -> bool, now: Instant) {
         self.sweeps_without_contact = 0;
-        self.publish(has_stalled, now);
+        self.judge(signs, has_stalled, now);
     }
 
     /// Whether the member has been without contact for an election timeout.
@@ -103,13 +104,23 @@ impl Ability {
         self.sweeps_without_contact >= self.sweeps_max
     }
 
-    fn publish(&self, has_stalled: impl FnOnce() -> bool, now: Instant) {
+    fn judge(&mut self, signs: Signs, has_stalled: impl FnOnce() -> bool, now: Instant) {
+        // Without contact, a member cannot know that it is current. If it turns out to be behind, it has been so all that time.
+        let is_current = signs.applied >= signs.committed && !self.lacks_contact();
+        if signs.applied > self.applied || is_current {
+            (self.applied, self.sweeps_without_apply) = (signs.applied, 0);
+        } else if self.lacks_contact() {
+            self.sweeps_without_apply = self.sweeps_without_apply.max(self.sweeps_max);
+        }
         let cause = if self.lacks_contact() {
             Some(InabilityCause::NoLeader)
-        } else if self.sweeps_without_apply >= self.sweeps_max && has_stalled() {
+        } else if self.sweeps_without_apply < self.sweeps_max {
+            None
+        } else if has_stalled() {
             Some(InabilityCause::StalledDisk)
         } else {
-            None
+            // With entries at hand, the member is in a long apply, which the others go through too.
+            (signs.received <= signs.applied).then_some(InabilityCause::MissingEntries)
         };
         self.state.send_if_modified(|state| {
             let since = state.map_or(now, |state| state.since);
@@ -123,13 +134,14 @@ impl Ability {
 mod tests {
     use std::time::Duration;
 
-    use super::InabilityCause::{NoLeader, StalledDisk};
+    use super::InabilityCause::{MissingEntries, NoLeader, StalledDisk};
     use super::*;
 
     /// Returns the state after one sweep for each letter, where an election timeout is three sweeps.
     ///
     /// * `.`: all is well. `x`: there is no contact. `q`: the leader has lost its quorum. `d`: the disk is stalled, and nothing waits to be applied.
     /// * `b`: committed entries wait. `s`: they wait, and the disk is stalled. `a`: as `s`, but one of them is applied.
+    /// * `m`: committed entries are missing.
     fn after(history: &str) -> Option<InabilityCause> {
         let (state, published) = watch::channel(None);
         let (mut ability, mut now) = (Ability::new(3, state), Instant::now());
@@ -144,7 +156,8 @@ mod tests {
                 contact,
                 has_leader_lost_quorum: letter == 'q',
                 applied,
-                committed: applied + u64::from("bsa".contains(letter)),
+                received: applied + u64::from("bsa".contains(letter)),
+                committed: applied + u64::from("bsam".contains(letter)),
             };
             ability.sweep(signs, || "dsa".contains(letter), now);
         }
@@ -169,6 +182,11 @@ mod tests {
             (".ssssa", None),
             (".ssassass", None),
             (".ssssb", None),
+            (".mm", None),
+            (".mmm", Some(MissingEntries)),
+            (".mmmb", None),
+            (".xxxm", Some(MissingEntries)),
+            (".xxxma", None),
         ] {
             assert_eq!(after(history), expected, "{history}");
         }

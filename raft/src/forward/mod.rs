@@ -252,8 +252,9 @@ impl Forwarder {
             self.begin_again();
             self.report_losses(&watched, false);
             if std::mem::replace(&mut followed, leadership) != leadership && leadership.leader != 0 {
-                let has_stalled = || self.context.health.has_stalled();
-                self.ability.lock().leader_found(has_stalled, Instant::now());
+                let (now, has_stalled) = (Instant::now(), || self.context.health.has_stalled());
+                let signs = self.signs(&watched, now);
+                self.ability.lock().leader_found(signs, has_stalled, now);
             }
             if leadership.leader == 0 {
                 self.wait_for_leader(&mut watched, &mut sweep).await;
@@ -500,16 +501,23 @@ impl Forwarder {
         is_reachable.then_some(heard_at)
     }
 
+    /// Returns what shows whether this member is able to serve.
+    fn signs(&self, watched: &Watched, now: Instant) -> Signs {
+        let Leadership { leader, term } = *watched.leadership.borrow();
+        let received = self.vote_state.committed().map_or(0, |id| id.index());
+        Signs {
+            contact: self.last_contact(watched, leader, now),
+            has_leader_lost_quorum: self.context.health.reports_lost_quorum(leader, term),
+            applied: watched.applied.borrow().0.map_or(0, |at| at.index),
+            received,
+            committed: watched.evidence.leader_commit().max(received),
+        }
+    }
+
     /// Decides whether this member is unable to serve. A leader that lacks a quorum tells the followers that it still reaches.
-    fn judge_ability(&self, watched: &Watched, applied: u64, now: Instant) {
+    fn judge_ability(&self, watched: &Watched, now: Instant) {
         let (leadership, health) = (*watched.leadership.borrow(), &self.context.health);
-        let own_commit = self.vote_state.committed().map_or(0, |id| id.index());
-        let signs = Signs {
-            contact: self.last_contact(watched, leadership.leader, now),
-            has_leader_lost_quorum: health.reports_lost_quorum(leadership.leader, leadership.term),
-            applied,
-            committed: watched.evidence.leader_commit().max(own_commit),
-        };
+        let signs = self.signs(watched, now);
         let mut ability = self.ability.lock();
         ability.sweep(signs, || health.has_stalled(), now);
         // The report outlasts a step-down. Its followers would otherwise take the last heartbeat for a recovery.
@@ -526,7 +534,7 @@ impl Forwarder {
         let timeout = self.request_timeout;
         let history = watched.history.lock().clone();
         let applied = watched.applied.borrow().0.map(|at| at.index);
-        self.judge_ability(watched, applied.unwrap_or(0), now);
+        self.judge_ability(watched, now);
         let is_applying = watched.log.last_index() > applied;
         let stuck = {
             let mut pending = self.pending.lock();

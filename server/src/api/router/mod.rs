@@ -33,6 +33,7 @@ use self::precheck::{Learner, Needs};
 use crate::api::activity::CallTimer;
 use crate::api::services::concurrency::{election, lock};
 use crate::api::services::kv::Reply;
+use crate::api::services::watch::Moves;
 use crate::api::services::{
     ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, watch,
 };
@@ -290,10 +291,12 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
         "/etcdserverpb.Watch/Watch" => {
             call.admit(Learner::Refuses).await?;
             let library = Library::of(&call.headers);
-            // A stream that requires a leader ends with etcd's error for that.
-            let may_move =
-                failover::applies_to(&call.context, library) && !precheck::needs_leader(&call.headers);
-            let responses = watch::watch_of(library, may_move, call.context.clone(), call.messages.decoded());
+            let moves = match failover::applies_to(&call.context, library) {
+                true if precheck::needs_leader(&call.headers) => Moves::IfEntriesAreMissing,
+                true => Moves::IfUnable,
+                false => Moves::Never,
+            };
+            let responses = watch::watch_of(library, moves, call.context.clone(), call.messages.decoded());
             let responses = precheck::guard_stream(&call.context, &call.headers, Needs::Log, responses);
             Ok(chunked_stream_reply(responses, watch::detach_events))
         }

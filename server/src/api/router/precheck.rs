@@ -94,7 +94,12 @@ pub(super) fn guard_stream<M: Send + 'static>(
     let (node, failover) = (context.node.clone(), context.shared.failover.clone());
     let end = async move {
         let unable_for_long = unable_until(&node, |state| {
-            let stops_stream = needs == Needs::Log || state.cause == InabilityCause::NoLeader;
+            let stops_stream = match state.cause {
+                InabilityCause::NoLeader => true,
+                InabilityCause::StalledDisk => needs == Needs::Log,
+                // The member may only be catching up over a slow link, and `no leader` makes kube-apiserver list everything again.
+                _ => false,
+            };
             stops_stream.then(|| state.since + leaderless_limit(&node))
         });
         tokio::select! {

@@ -13,6 +13,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
+use kelson_raft::node::InabilityCause;
 use kelson_storage::auth::Auth;
 use tokio::time::Instant;
 
@@ -32,19 +33,29 @@ const MOVE_TIMEOUTS: u32 = 2;
 /// opens its stream this often. One that has others loses this much whenever its turn falls on this member again.
 const MOVE_CHECK_EVERY: Duration = Duration::from_millis(250);
 
+/// When a stream is ended so that its client resumes its watchers on another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moves {
+    /// The client would not resume them.
+    Never,
+    /// Whenever this member is unable to serve.
+    IfUnable,
+    /// Only for the one cause that does not end a stream which requires a leader with `no leader`.
+    IfEntriesAreMissing,
+}
+
 /// Serves one watch stream. When the client closes its side, its watchers go on.
 pub fn watch(
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
-    watch_of(Library::Other, false, context, requests)
+    watch_of(Library::Other, Moves::Never, context, requests)
 }
 
-/// As [`watch`], for a client that uses `library`. With `may_move`, the stream ends while this member is unable to serve, so that the client
-/// resumes its watchers on another.
+/// As [`watch`], for a client that uses `library`.
 pub(crate) fn watch_of(
     library: Library,
-    may_move: bool,
+    moves: Moves,
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
@@ -54,7 +65,7 @@ pub(crate) fn watch_of(
     let (hub, responses) = context.watch_hub.open_stream_from(client).split();
     Box::pin(WatchSession {
         may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
-        moving: may_move.then(|| time_to_move(context.clone(), hub.clone()).boxed()),
+        moving: (moves != Moves::Never).then(|| time_to_move(context.clone(), moves, hub.clone()).boxed()),
         requests: Some(forward_requests(context, client, requests, hub).boxed()),
         responses,
         ended: false,
@@ -65,12 +76,13 @@ pub(crate) fn watch_of(
 ///
 /// A watcher resumes behind its last event or progress notification. If that revision has been compacted, a quiet watcher would be
 /// canceled although it has missed nothing, so its stream stays open.
-async fn time_to_move(context: Arc<ServiceContext>, stream: WatchRequests) -> ClientError {
+async fn time_to_move(context: Arc<ServiceContext>, moves: Moves, stream: WatchRequests) -> ClientError {
     let node = &context.node;
     loop {
         let earliest = Instant::now() + MOVE_CHECK_EVERY;
         unable_until(node, |state| {
-            Some(earliest.max(state.since + MOVE_TIMEOUTS * node.election_timeout()))
+            let counts = moves == Moves::IfUnable || state.cause == InabilityCause::MissingEntries;
+            counts.then(|| earliest.max(state.since + MOVE_TIMEOUTS * node.election_timeout()))
         })
         .await;
         let compacted = context.reader().compacted().unwrap_or(0);
