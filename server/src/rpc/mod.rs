@@ -5,3 +5,4 @@ pub mod errors;
 pub(crate) mod fairness;
 pub mod grpc;
 pub mod response_budget;
+pub(crate) mod returns;

@@ -386,23 +386,6 @@ impl Hub {
         true
     }
 
-    /// Whether no watcher of `stream` waits for past events, or would be canceled if its client resumed it on a store that is compacted at
-    /// revision `compacted`.
-    pub(crate) fn can_resume(&self, stream: StreamId, compacted: u64) -> bool {
-        let slots = self
-            .streams
-            .get(&stream)
-            .into_iter()
-            .flat_map(|state| state.watchers.values());
-        slots
-            .map(|slot| self.watchers.at(*slot))
-            .all(|watcher| match watcher.place {
-                Place::Synced { .. } => watcher.resume_revision >= compacted,
-                Place::Unsynced { .. } => false,
-                Place::Ended => true,
-            })
-    }
-
     /// Returns the newest known revision. The store publishes its revision and fills the ring in separate
     /// steps, so either may be ahead.
     pub(super) fn current(&self, present: Present) -> u64 {

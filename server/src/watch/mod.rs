@@ -19,6 +19,7 @@
 //! | `stream.rs`, `send_queue.rs` | a client's handle, and its queue of responses |
 //! | `permissions.rs`, `client.rs` | cancels watchers that lose their permission, in a form that their client understands |
 //! | `index.rs`, `encode.rs` | finds the watchers of a key, and encodes an event once for all of them |
+//! | `resume.rs` | finds out whether a client could resume its watchers on another member |
 //! | `slow.rs` | describes unsynced watchers for the status page |
 
 mod client;
@@ -30,6 +31,7 @@ mod index;
 mod interval_tree;
 mod permissions;
 mod range;
+mod resume;
 mod schedule;
 mod send_queue;
 mod slow;

@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc, onesho
 
 use super::client::Client;
 use super::fragment;
+use super::resume::Resumption;
 use super::send_queue::SendQueue;
 use super::slow::SlowWatcher;
 
@@ -33,8 +34,8 @@ pub(crate) enum Message {
     Request(StreamId, Request, OwnedSemaphorePermit),
     /// The stream's send queue has drained to half of its capacity.
     Drained(StreamId),
-    /// Asks whether the stream's watchers could resume on a store that is compacted at this revision.
-    CanResume(StreamId, u64, oneshot::Sender<bool>),
+    /// Asks how the stream's watchers would resume.
+    Resumption(StreamId, oneshot::Sender<Resumption>),
     /// The status page requests the slowest watchers.
     Slowest(oneshot::Sender<Vec<SlowWatcher>>),
 }
@@ -162,13 +163,12 @@ impl WatchRequests {
         self.send(Request::Denied(request, reason.into())).await
     }
 
-    /// Whether every watcher of the stream has had its past events queued, and could be created again behind its last response on a store
-    /// that is compacted at revision `compacted`.
-    pub(crate) async fn can_resume(&self, compacted: u64) -> bool {
-        let (reply, verdict) = oneshot::channel();
+    /// Returns what would happen to the stream's watchers if the client created them again; `None` if the hub has stopped.
+    pub(crate) async fn resumption(&self) -> Option<Resumption> {
+        let (reply, resumption) = oneshot::channel();
         // A failed send drops `reply`, which ends the wait.
-        let _ = self.hub.send(Message::CanResume(self.id, compacted, reply));
-        verdict.await.unwrap_or(false)
+        let _ = self.hub.send(Message::Resumption(self.id, reply));
+        resumption.await.ok()
     }
 
     async fn send(&self, request: Request) -> Result<(), WatchRequestError> {

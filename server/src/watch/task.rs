@@ -274,9 +274,9 @@ impl<S: Source> HubTask<S> {
                 self.hub.request(stream, request, Some(permit), present);
             }
             Message::Drained(stream) => self.hub.drained(stream),
-            Message::CanResume(stream, compacted, reply) => {
+            Message::Resumption(stream, reply) => {
                 // The stream may have been dropped.
-                let _ = reply.send(self.hub.can_resume(stream, compacted));
+                let _ = reply.send(self.hub.resumption(stream, &*self.source));
             }
             Message::Slowest(reply) => drop(reply.send(self.hub.slowest())),
         }

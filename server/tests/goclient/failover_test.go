@@ -95,6 +95,39 @@ func TestQuietWatcherBehindACompactionOutlastsAnOutage(t *testing.T) {
 	check(t, receive(resumable, 1))
 }
 
+func TestWatchThatBeganBehindAWriteDoesNotGetThatWriteAfterAnOutage(t *testing.T) {
+	c := startCluster(t)
+	ctx, client := within(t), c.client(0)
+	must(client.Put(ctx, "key", "before"))(t)
+	changes := must(watch(ctx, client, "key"))(t)
+	// This stream can resume, so the count shows that the member has begun to end streams.
+	must(watch(ctx, c.client(0), "other"))(t)
+	c.loseQuorum()
+	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 4 })
+	c.start(1)
+	must(client.Put(ctx, "key", "after"))(t)
+	if value := string((<-changes).Events[0].Kv.Value); value != "after" {
+		t.Errorf("the first event has the value %q", value)
+	}
+}
+
+func TestWatchStreamThatKeepsComingBackIsLeftOpen(t *testing.T) {
+	c := startCluster(t)
+	must(watch(within(t), c.client(0), "key"))(t)
+	c.loseQuorum()
+	// A stream that is not left open is ended four times a second.
+	for before, deadline := 0, time.Now().Add(patience); ; {
+		time.Sleep(3 * time.Second)
+		count := c.metric("kelson_server_turned_away_total")
+		if count > 0 && count == before {
+			return
+		}
+		if before = count; time.Now().After(deadline) {
+			t.Fatalf("the stream was ended %d times", count)
+		}
+	}
+}
+
 func TestLoginWithoutAQuorumStillAllowsLocalReads(t *testing.T) {
 	c := startCluster(t)
 	ctx := within(t)

@@ -20,13 +20,6 @@ use crate::rpc::grpc::{end_with, timeout};
 use crate::security::auth::Peer;
 use crate::watch::Library;
 
-/// Number of logins in a row that a connection has turned away. The next is checked against this member's own users, because the client
-/// seems to have no better member. An operator can then still read the data of a cluster without a quorum, and take a snapshot.
-const LOGIN_REFUSALS_MAX: u32 = 3;
-
-/// Longest time between two logins that count as in a row. It covers a round of attempts on seven endpoints.
-const LOGIN_ROUND_MAX: Duration = Duration::from_secs(1);
-
 /// How a call is treated while this member is unable to serve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Treatment {
@@ -37,7 +30,8 @@ pub(super) enum Treatment {
     Write,
     /// It has no effect before its read barrier, and is turned away while it waits there.
     Read,
-    /// As a read, unless its client keeps coming back.
+    /// As a read, unless its client keeps coming back. It is then checked against this member's own users, so that an operator can still
+    /// read the data of a cluster without a quorum, and take a snapshot.
     Login,
     /// Its stream ends while no leader can be reached.
     KeepAlive,
@@ -85,7 +79,7 @@ impl Treatment {
                 let lacks_leader = node
                     .inability()
                     .is_some_and(|state| state.cause == InabilityCause::NoLeader);
-                let keeps_coming_back = |peer: &Peer| peer.count_login(LOGIN_ROUND_MAX) > LOGIN_REFUSALS_MAX;
+                let keeps_coming_back = |peer: &Peer| peer.returns().logs_in(Instant::now());
                 let is_served_locally = lacks_leader && peer.is_none_or(keeps_coming_back);
                 (!is_served_locally).then(|| brief_wait(node))
             }

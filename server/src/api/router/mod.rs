@@ -33,7 +33,7 @@ use self::precheck::{Learner, Needs};
 use crate::api::activity::CallTimer;
 use crate::api::services::concurrency::{election, lock};
 use crate::api::services::kv::Reply;
-use crate::api::services::watch::Moves;
+use crate::api::services::watch_move::Moves;
 use crate::api::services::{
     ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, watch,
 };

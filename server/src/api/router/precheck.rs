@@ -104,7 +104,7 @@ pub(super) fn guard_stream<M: Send + 'static>(
         });
         tokio::select! {
             biased;
-            () = unable_for_long, if failover.is_enabled() => failover.turn_away(ClientError::NoLeader),
+            _ = unable_for_long, if failover.is_enabled() => failover.turn_away(ClientError::NoLeader),
             () = leaderless_for_long(&node) => ClientError::NoLeader,
         }
     };

@@ -9,6 +9,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::OptionFuture;
 use kelson_raft::node::{Inability, Node};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -78,15 +79,17 @@ pub(crate) fn read_wait(node: &Node, client_timeout: Option<Duration>) -> Durati
     share.min(READ_WAIT_MAX).max(brief_wait(node))
 }
 
-/// Resolves when `node` is still unable to serve at the time that `due` returns for that state. With `None`, the state does not count.
-pub(crate) async fn unable_until(node: &Node, due: impl Fn(Inability) -> Option<Instant>) {
+/// Resolves with the state of `node` if it is still unable to serve at the time that `due` returns for that state.
+/// With `None`, the state does not count.
+pub(crate) async fn unable_until(node: &Node, due: impl Fn(Inability) -> Option<Instant>) -> Inability {
     let mut states = node.inability_changes();
     loop {
-        let due = (*states.borrow_and_update()).and_then(&due);
+        let state = *states.borrow_and_update();
+        let lasting = state.and_then(|state| Some(sleep_until(due(state)?).map(move |()| state)));
         tokio::select! {
             biased;
             Ok(()) = states.changed() => {}
-            Some(()) = OptionFuture::from(due.map(sleep_until)) => return,
+            Some(state) = OptionFuture::from(lasting) => return state,
             // The node has stopped, and its calls end for that reason.
             else => std::future::pending().await,
         }
@@ -119,7 +122,7 @@ impl ServiceContext {
         tokio::select! {
             biased;
             result = waiting => result.map_err(Into::into),
-            Some(()) = OptionFuture::from(turned_away) => Err(self.shared.failover.turn_away_call()),
+            Some(_) = OptionFuture::from(turned_away) => Err(self.shared.failover.turn_away_call()),
         }
     }
 }

@@ -25,6 +25,7 @@ pub(crate) mod reflection;
 pub(crate) mod snapshot;
 pub(crate) mod volumes;
 pub mod watch;
+pub(crate) mod watch_move;
 mod write_pace;
 mod write_queue;
 

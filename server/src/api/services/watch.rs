@@ -6,43 +6,21 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
-use kelson_raft::node::InabilityCause;
 use kelson_storage::auth::Auth;
-use tokio::time::Instant;
 
 use super::ServiceContext;
 use super::access::Verdict;
-use super::failover::unable_until;
+use super::watch_move::{Moves, time_to_move};
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::repeated::RepeatedField;
 use crate::security::auth::Identity;
 use crate::watch::{Client, Library, WatchRequests, WatchResponses, is_denial};
-
-/// Time for which this member must have been unable to serve before it ends a stream, in election timeouts. Resuming many watchers is
-/// work, which an ordinary election should not cause.
-const MOVE_TIMEOUTS: u32 = 2;
-
-/// Least age of a stream that is ended, and the time between two checks whether its watchers can resume. A client that has no other member
-/// opens its stream this often. One that has others loses this much whenever its turn falls on this member again.
-const MOVE_CHECK_EVERY: Duration = Duration::from_millis(250);
-
-/// When a stream is ended so that its client resumes its watchers on another member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moves {
-    /// The client would not resume them.
-    Never,
-    /// Whenever this member is unable to serve.
-    IfUnable,
-    /// Only for the one cause that does not end a stream which requires a leader with `no leader`.
-    IfEntriesAreMissing,
-}
 
 /// Serves one watch stream. When the client closes its side, its watchers go on.
 pub fn watch(
@@ -70,26 +48,6 @@ pub(crate) fn watch_of(
         responses,
         ended: false,
     })
-}
-
-/// Resolves with the error that makes the client resume the watchers of a stream elsewhere, once that is worth it and loses nothing.
-///
-/// A watcher resumes behind its last event or progress notification. If that revision has been compacted, a quiet watcher would be
-/// canceled although it has missed nothing, so its stream stays open.
-async fn time_to_move(context: Arc<ServiceContext>, moves: Moves, stream: WatchRequests) -> ClientError {
-    let node = &context.node;
-    loop {
-        let earliest = Instant::now() + MOVE_CHECK_EVERY;
-        unable_until(node, |state| {
-            let counts = moves == Moves::IfUnable || state.cause == InabilityCause::MissingEntries;
-            counts.then(|| earliest.max(state.since + MOVE_TIMEOUTS * node.election_timeout()))
-        })
-        .await;
-        let compacted = context.reader().compacted().unwrap_or(0);
-        if stream.can_resume(compacted).await {
-            return context.shared.failover.turn_away_stream();
-        }
-    }
 }
 
 /// Removes the events from a long response, to be encoded in chunks. A response holds a whole revision, of any size,

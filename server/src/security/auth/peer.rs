@@ -2,12 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::rpc::fairness::Connection;
+use crate::rpc::returns::Returns;
 
 /// Where a request comes from, and the name in its verified client certificate.
 #[derive(Clone, Debug, Default)]
@@ -16,8 +15,7 @@ pub(crate) struct Peer {
     has_certificate: bool,
     common_name: Option<Arc<str>>,
     connection: Arc<Connection>,
-    /// The time of the newest counted login, and the length of its series.
-    logins: Arc<Mutex<Option<(Instant, u32)>>>,
+    returns: Arc<Mutex<Returns>>,
 }
 
 impl Peer {
@@ -32,7 +30,7 @@ impl Peer {
             has_certificate: common_name.is_some(),
             connection: Arc::new(Connection::new(address.map(|address| address.ip()), name.clone())),
             common_name: name,
-            logins: Arc::default(),
+            returns: Arc::default(),
         }
     }
 
@@ -45,15 +43,9 @@ impl Peer {
         }
     }
 
-    /// Counts a login on this connection. Returns the number of counted logins in a row that were less than `gap_max` apart.
-    pub(crate) fn count_login(&self, gap_max: Duration) -> u32 {
-        let (now, mut logins) = (Instant::now(), self.logins.lock());
-        let count = match *logins {
-            Some((at, count)) if now - at < gap_max => count.saturating_add(1),
-            _ => 1,
-        };
-        *logins = Some((now, count));
-        count
+    /// Locks the record of whether the client comes back after this member has sent it elsewhere.
+    pub(crate) fn returns(&self) -> MutexGuard<'_, Returns> {
+        self.returns.lock()
     }
 
     /// What fairness knows about the connection.

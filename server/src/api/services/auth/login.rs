@@ -47,7 +47,7 @@ async fn catch_up(context: &ServiceContext) -> Result<bool, ClientError> {
         biased;
         caught_up = context.unless_unable(node.read_index()) => caught_up.map(|()| true),
         () = leaderless => Ok(false),
-        () = long_cut_off, if is_served_locally => Ok(false),
+        _ = long_cut_off, if is_served_locally => Ok(false),
     }
 }
 

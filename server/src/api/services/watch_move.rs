@@ -1,0 +1,79 @@
+//! Decides when a member that is unable to serve ends a watch stream of etcd's Go client, so that the client resumes its watchers on
+//! another member.
+//!
+//! An open stream loses nothing: its watchers get their events once the member has caught up. Resuming them has risks, so a stream stays
+//! if its client has no other member, or if one of its watchers is known not to resume exactly.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_raft::node::InabilityCause;
+use tokio::time::Instant;
+
+use super::ServiceContext;
+use super::failover::unable_until;
+use crate::rpc::errors::ClientError;
+use crate::watch::WatchRequests;
+
+/// Time for which this member must have been unable to serve before it ends a stream, in election timeouts. Resuming many watchers is
+/// work, which an ordinary election should not cause.
+const MOVE_TIMEOUTS: u32 = 2;
+
+/// Least age of a stream that is ended, and the time between two checks whether it can be. A client with other members loses this much
+/// whenever its turn falls on this member again.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// When a stream is ended so that its client resumes its watchers on another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moves {
+    /// The client would not resume them.
+    Never,
+    /// Whenever this member is unable to serve.
+    IfUnable,
+    /// Only for the one cause that does not end a stream which requires a leader with `no leader`.
+    IfEntriesAreMissing,
+}
+
+/// Resolves with the error that makes the client resume the watchers of `stream` elsewhere. The stream must have just been opened.
+pub(super) async fn time_to_move(
+    context: Arc<ServiceContext>,
+    moves: Moves,
+    stream: WatchRequests,
+) -> ClientError {
+    let (node, opened) = (&context.node, Instant::now());
+    let peer = context
+        .caller
+        .credentials
+        .as_ref()
+        .and_then(|credentials| credentials.peer());
+    if let Some(peer) = peer {
+        peer.returns().stream_opened(opened);
+    }
+    loop {
+        let earliest = Instant::now() + CHECK_EVERY;
+        let state = unable_until(node, |state| {
+            let counts = moves == Moves::IfUnable || state.cause == InabilityCause::MissingEntries;
+            // The clients of a replica have chosen it for its place, and expect to sit out a partition there.
+            (counts && !node.is_replica())
+                .then(|| earliest.max(state.since + MOVE_TIMEOUTS * node.election_timeout()))
+        })
+        .await;
+        let Some(watchers) = stream.resumption().await else {
+            continue;
+        };
+        let is_compacted = watchers
+            .oldest_revision
+            .is_some_and(|oldest| Some(oldest) < context.reader().compacted());
+        // A stream that was opened on a stale member has begun in the past anyway.
+        let would_replay = watchers.replays_event && opened < state.since;
+        let comes_back = peer.is_some_and(|peer| peer.returns().streams_keep_coming_back(state.since));
+        let has_no_other_member = comes_back && !watchers.is_ahead;
+        if watchers.awaits_history || is_compacted || would_replay || has_no_other_member {
+            continue;
+        }
+        if let Some(peer) = peer {
+            peer.returns().stream_ended(state.since, Instant::now());
+        }
+        return context.shared.failover.turn_away_stream();
+    }
+}
