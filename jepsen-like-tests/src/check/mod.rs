@@ -133,6 +133,9 @@ pub struct Limits {
     pub lease_late: u64,
     /// How long a lease may outlive TTL after the last change of leader.
     pub lease_late_after_leader: u64,
+    /// Whether the header of a watch response may cover events that come later. etcd sends such headers to a watcher that is
+    /// more than 1,000 revisions behind, and releases before 0.7.0 to any watcher that catches up.
+    pub allows_early_headers: bool,
 }
 
 impl Default for Limits {
@@ -146,6 +149,7 @@ impl Default for Limits {
             last_event: 5 * SECOND,
             lease_late: 3 * SECOND,
             lease_late_after_leader: 4 * SECOND,
+            allows_early_headers: false,
         }
     }
 }

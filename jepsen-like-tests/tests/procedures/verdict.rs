@@ -93,7 +93,12 @@ fn rewrite(value: &mut Value, new: &impl Fn(&str, u64) -> Option<u64>) {
 pub fn assert_passes(history: &History, members: &[MemberSummary]) {
     // A restore from a snapshot continues the history under another cluster id.
     let history = rewritten(history, &|name, _| (name == "cluster_id").then_some(1));
-    let reports = check::all(&Evidence::new(&history, members), &Limits::default());
+    // Some procedures begin or end on etcd.
+    let limits = Limits {
+        allows_early_headers: true,
+        ..Limits::default()
+    };
+    let reports = check::all(&Evidence::new(&history, members), &limits);
     for checker in CHECKERS {
         let report = reports.iter().find(|report| report.checker == checker);
         let verdict = &report.expect("the checker exists").verdict;

@@ -125,18 +125,23 @@ impl Hub {
 
     /// Queues `responses`, which hold a watcher's events below revision `next`, as far as they fit. The watcher is then
     /// synced, or waits for another turn.
+    ///
+    /// A response's header has the last revision up to which the watcher then has all of its events. The store's revision
+    /// would make a client skip events if it resumes behind the header, as Node's `etcd3` does.
     fn advance(&mut self, slot: Slot, responses: Vec<Response>, next: u64, present: Present) {
         let current = self.current(present);
         let mut position = next;
-        for Response { revision, events } in responses {
-            if !self.push_events(slot, events, current.max(next - 1), present.term) {
+        let mut responses = responses.into_iter().peekable();
+        while let Some(Response { revision, events }) = responses.next() {
+            let first_missing = responses.peek().map_or(next, |following| following.revision);
+            if !self.push_events(slot, events, first_missing - 1, present.term) {
                 position = revision;
                 break;
             }
         }
         self.leave_groups(slot);
-        // The header has `current`, and that of a synced watcher's response has its event's revision. So a watcher that
-        // became synced any earlier would see the header's revision decrease.
+        // The watcher's creation has reported a revision up to `current`. A watcher that became synced any earlier could get a
+        // progress notification below that revision.
         if position > current {
             self.mark_synced(slot, position);
         } else {

@@ -5,7 +5,7 @@
 //!
 //! * A response holds exactly the watcher's events from that revision up to the response's last revision.
 //!   This one comparison shows that the stream is *ordered*, *unique*, *reliable*, *atomic* and *filtered*.
-//! * A progress notification never skips an undelivered event (*bookmarkable*).
+//! * Neither a progress notification nor the header of a response with events covers an undelivered event (*bookmarkable*).
 //! * These rules hold from any start revision, on any member (*resumable*).
 //! * A watcher is notified if a compaction has removed events that it needs.
 //! * After the last fault, the newest event arrives within [`Limits::last_event`].
@@ -80,7 +80,7 @@ fn examine(evidence: &Evidence<'_>, timeline: &Timeline, limits: &Limits) -> (Fi
     for record in evidence.history.streams() {
         let stream = streams
             .entry(record.stream)
-            .or_insert_with(|| Stream::new(record.stream, timeline, &shown));
+            .or_insert_with(|| Stream::new(record.stream, timeline, &shown, limits));
         stream.take(record, &mut bookmarks, &mut findings, &mut tally);
     }
     if let Some(cutoff) = cutoff(evidence, limits) {

@@ -6,7 +6,7 @@ use super::compare::{compare, expected, is_bad, show};
 use super::shown::Shown;
 use super::{Bookmark, Findings, Tally};
 use crate::check::order::Timeline;
-use crate::check::seconds;
+use crate::check::{Limits, seconds};
 use crate::history::{Event, StreamEvent, StreamRecord, WatchCreate, WatchResponse};
 
 /// A watcher on one stream.
@@ -33,6 +33,7 @@ pub(super) struct Stream<'a> {
     pub(super) id: u64,
     timeline: &'a Timeline,
     shown: &'a Shown,
+    limits: &'a Limits,
     /// Creations that were asked for and not answered, each with where a watcher from now on may begin.
     asked: VecDeque<(u64, WatchCreate, Option<i64>)>,
     watchers: BTreeMap<i64, Watcher>,
@@ -44,12 +45,13 @@ pub(super) struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    pub(super) fn new(id: u64, timeline: &'a Timeline, shown: &'a Shown) -> Self {
+    pub(super) fn new(id: u64, timeline: &'a Timeline, shown: &'a Shown, limits: &'a Limits) -> Self {
         let (asked, watchers) = (VecDeque::new(), BTreeMap::new());
         Self {
             id,
             timeline,
             shown,
+            limits,
             asked,
             watchers,
             canceled_early: BTreeSet::new(),
@@ -369,9 +371,16 @@ impl<'a> Stream<'a> {
         let difference = compare(timeline, watcher, &events, last, at);
         let first = watcher.next;
         watcher.next = watcher.next.max(last + 1);
-        let name = watcher.name;
+        let (name, header) = (watcher.name, response.header.revision);
+        let overtaken = expected(timeline, watcher, header).next();
+        let early_header = overtaken
+            .filter(|_| !self.limits.allows_early_headers)
+            .map(|event| {
+                let text = format!("not bookmarkable: header {header} overtakes {}", show(event));
+                (text, event.kv.mod_revision)
+            });
         self.not_from_the_future(at, last, "an event")?;
-        if let Some(difference) = difference {
+        if let Some((difference, last)) = difference.map(|text| (text, last)).or(early_header) {
             let text = format!("watcher {name} (next revision {first}): {difference}");
             if timeline.between(first, last).iter().any(|change| change.guessed) {
                 findings

@@ -147,6 +147,13 @@ const REJECTED: &[Spoiler] = &[
         response.events.splice(0..0, later.events);
         response.header.revision = 5;
     }),
+    (
+        "a header that covers the next event",
+        "header 4 overtakes put a=2",
+        |s| {
+            events(s, 2)[0].header.revision = 4;
+        },
+    ),
     ("an event twice", "not unique", |s| {
         let response = events(s, 2)[1].clone();
         s.on_response(22, 2, response);
@@ -332,6 +339,9 @@ const ACCEPTED: &[Variation] = &[
             response.events.extend(later.events);
         }
         response.header.revision = 9;
+    }),
+    ("a header that covers only other keys", |s| {
+        events(s, 2)[3].header.revision = 7;
     }),
     ("from now on, at a member that is catching up", |s| {
         s.member = Some(1);

@@ -272,7 +272,7 @@ struct Watching {
     start: u64,
     /// Everything it wants below this revision has come.
     next: u64,
-    /// The newest header revision.
+    /// The highest header revision so far.
     header: i64,
     ended: bool,
 }
@@ -605,14 +605,18 @@ impl Watching {
             self.check_previous(&event, store);
             last = revision;
         }
+        let header = response.header.as_ref().map_or(0, |header| header.revision);
+        let covered = u64::try_from(header).expect("positive");
         if let Some((next, _)) = wanted.peek() {
             assert!(*next > last, "revision {last} was split over two responses");
+            assert!(
+                *next > covered,
+                "header {header} covers the missing revision {next}"
+            );
         }
-        let header = response.header.as_ref().map_or(0, |header| header.revision);
-        assert!(header >= i64::try_from(last).expect("small"));
-        assert!(header >= self.header, "header went back to {header}");
-        self.header = header;
-        self.next = last + 1;
+        assert!(covered >= last, "header {header} is below its event {last}");
+        self.header = self.header.max(header);
+        self.next = covered + 1;
     }
 
     fn check_previous(&self, event: &mvccpb::Event, store: &Chronicle) {

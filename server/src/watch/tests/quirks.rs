@@ -189,13 +189,28 @@ fn start_in_the_past_replays_history_with_the_store_revision_in_the_header() {
     );
 }
 
+/// etcd differs: it splits only above 1,000 revisions, and then sends the store's revision with each part.
 #[test]
-fn catch_up_response_header_may_be_ahead_although_more_follows() {
+fn catch_up_response_header_ends_before_the_events_that_follow() {
     let mut world = World::new(Chronicle::new(1, 1 << 20), 1, 128);
     world.store.put("a", "2");
     world.store.put("a", "3");
     let responses = created(&mut world, starting(1, key("a")));
-    assert_eq!(responses.iter().map(revision).collect::<Vec<_>>(), [3, 3, 3]);
+    assert_eq!(responses.iter().map(revision).collect::<Vec<_>>(), [3, 2, 3]);
+}
+
+#[test]
+fn header_of_a_full_response_covers_the_revisions_up_to_the_next_event() {
+    let mut world = world();
+    for _ in 0..RESPONSE_REVISIONS_MAX {
+        world.store.put("a", "x");
+    }
+    world.store.put("b", "no match");
+    let following = world.store.put("a", "x");
+    let newest = world.store.put("b", "no match");
+    let responses = created(&mut world, starting(1, key("a")));
+    let headers: Vec<_> = responses.iter().map(|it| revision(it).cast_unsigned()).collect();
+    assert_eq!(headers, [newest, following - 1, newest]);
 }
 
 #[test]
