@@ -50,7 +50,8 @@ pub(super) fn run(command: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
 
 /// Whether `file` is a terminal that this process may read. One in the background would be stopped.
 fn is_in_foreground(file: impl AsFd) -> bool {
-    rustix::termios::tcgetpgrp(file) == Ok(rustix::process::getpgrp())
+    // rustix asserts that the process group has an id, which one from outside the PID namespace lacks. So only a terminal leads there.
+    rustix::termios::tcgetpgrp(file).is_ok_and(|foreground| foreground == rustix::process::getpgrp())
 }
 
 fn run_within(
