@@ -15,9 +15,9 @@ import tempfile
 from pathlib import Path
 
 from machines import eventually
-from pages import ROOT
+from pages import ROOT, blocks
 
-# Runs both units as their users. /run/UNIT holds the pid of a running unit.
+# Runs both units as their users. /run/UNIT holds the pid of a running unit, and /run/UNIT.properties what else a test has set.
 SYSTEMCTL = r"""#!/bin/bash
 unit=${!#}
 pid=$(cat "/run/$unit" 2> /dev/null) && [ -e "/proc/$pid/exe" ] || pid=0
@@ -25,7 +25,7 @@ signal() { [ "$pid" = 0 ] || kill "-$1" "$pid"; }
 stop() { signal TERM; while [ -e "/proc/$pid/exe" ]; do sleep 0.05; done; }
 start() {
   [ "$pid" = 0 ] || return 0
-  env -i PATH=/run/bin:/usr/bin setsid sh -ac "$1; exec setpriv --reuid $unit --regid $unit --clear-groups $2" >> /run/log 2>&1 9<&- &
+  env -i PATH=/run/bin:/usr/bin setsid sh -ac "$1; exec setpriv --reuid $unit --regid $unit --init-groups $2" >> /run/log 2>&1 9<&- &
   echo $! > "/run/$unit"
 }
 case $* in
@@ -33,13 +33,14 @@ case $* in
   "show --property MainPID "*) echo "MainPID=$pid" ;;
   "show --property ActiveState etcd") [[ $pid = 0 || -e /run/stopping.$pid ]] && echo ActiveState=inactive || echo ActiveState=active ;;
   "show --property User etcd") echo User=901 ;;
+  "show --property "*) grep -s "^$3=" "/run/$unit.properties" || echo "$3=" ;;
   "start --no-block etcd") [ -e /etc/systemd/system/etcd.service.d/kelson.conf ] || start ". /etc/etcd.env" "etcd $(cat /etc/etcd.flags)" ;;
   "start --no-block kelson")
     command=$(sed -n 's/^ExecStart=kelson/kelson/p' /etc/systemd/system/kelson.service.d/from-etcd.conf)
     start ". /etc/kelson/kelson.env" "$(. /etc/kelson/kelson.env; echo "${command/\$FLAGS/"$FLAGS"}")" ;;
   "stop --no-block etcd") touch "/run/stopping.$pid"; signal TERM ;;
   "kill --signal=KILL etcd") signal KILL ;;
-  "stop etcd") stop ;;
+  "stop etcd" | "stop kelson") stop ;;
   "enable --quiet --no-reload kelson") touch /etc/kelson.enabled ;;
   "disable --quiet --now kelson") rm -f /etc/kelson.enabled; stop ;;
   daemon-reload) ;;
@@ -75,8 +76,8 @@ def run(script: str) -> str:
 def create_machine() -> None:
     run(f"""ip link set lo up; mkdir -p etc/kelson etc/pam.d lib/etcd lib/wal run/bin run/interrupters
         cp "$KELSON" run/bin/kelson; cp "$KELSON_ETCD_DIR/etcd" "$KELSON_ETCD_DIR/etcdctl" {ROOT}/deploy/systemd/kelson-move run/bin
-        printf '%s\\n' root:x:0:0::/:/bin/sh etcd:x:901:901::/:/bin/sh kelson:x:902:902::/:/bin/sh > etc/passwd
-        printf '%s\\n' root:x:0: etcd:x:901: kelson:x:902: > etc/group
+        printf '%s\\n' root:x:0:0::/:/bin/sh etcd:x:901:901::/:/bin/sh kelson:x:902:902::/:/bin/sh other:x:903:903::/:/bin/sh > etc/passwd
+        printf '%s\\n' root:x:0: etcd:x:901: kelson:x:902: keys:x:904:kelson > etc/group
         printf '%s required pam_permit.so\\n' auth session > etc/pam.d/runuser
         echo 127.0.0.1 localhost > etc/hosts; echo '# edited' > etc/kelson/kelson.env
         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=m -keyout etc/m.key -out etc/m.crt; chmod 644 etc/m.key
@@ -90,7 +91,7 @@ def create_machine() -> None:
     Path("/etc/etcd.env").write_text(f"ETCD_DATA_DIR='{DATA}' ETCD_WAL_DIR=var/lib/wal ETCD_INITIAL_CLUSTER_TOKEN={AWKWARD_WORD}")
     urls = "--listen-client-urls http://127.0.0.1:2379,https://127.0.0.1:2381 --advertise-client-urls http://127.0.0.1:2379"
     timers = "--heartbeat-interval 20 --election-timeout 200 --log-outputs stderr,/run/etcd.log"
-    Path("/etc/etcd.flags").write_text(f"--name {AWKWARD_WORD} {urls} {timers} --cert-file /etc/m.crt --key-file /etc/m.key")
+    Path("/etc/etcd.flags").write_text(f"--name {AWKWARD_WORD} --metrics {AWKWARD_WORD} --metrics basic {urls} {timers} --cert-file /etc/m.crt --key-file /etc/m.key")
     # etcd creates its WAL beside the directory, and then renames it.
     run("chmod +x /run/bin/* /run/interrupters/*; chmod 777 /var/lib; systemctl start --no-block etcd")
 
@@ -136,8 +137,24 @@ def mistakes_are_refused_while_etcd_serves() -> None:
     serves("etcd")
 
 
+def neighbors_are_spared() -> None:
+    move = f"from-etcd {DIRECTORIES}"
+    for directory, owner in [("/var/lib/kelson/db", "other"), ("/var/lib/kelson/.backups", "root"), ("/var/lib/wal/db", "other")]:
+        run(f"install -d -o {owner} {directory}")
+        changes_nothing(move, f"{directory} is not etcd's")
+        run(f"rmdir {directory}")
+    run("install -d -o etcd /var/lib/kelson/notes; mkdir /var/lib/kelson/lost+found")
+    changes_nothing(f"{move} --check", "The checks passed", 0)
+    run("rm -r /var/lib/kelson")
+
+    for relation, state, status in [("RequiredBy", "active", 1), ("BoundBy", "inactive", 1), ("RequiredBy", "inactive", 0), ("WantedBy", "active", 0)]:
+        run(f"echo {relation}=app.service > /run/etcd.properties; echo ActiveState={state} > /run/app.service.properties")
+        changes_nothing(f"{move} --check", "app.service depends on etcd.service" if status else "The checks passed", status)
+    run("rm /run/*.properties")
+
+
 def an_abandoned_move_lets_etcd_start_again() -> None:
-    Path("/run/countdown").write_text("6")
+    Path("/run/countdown").write_text("7")
     attempt(f"PATH=/run/interrupters:$PATH exec kelson-move from-etcd {DIRECTORIES}")
     run("test -e /etc/systemd/system/etcd.service.d/kelson.conf; echo '# edited' > /etc/kelson/kelson.env")
     assert "already runs etcd" in run(f"kelson-move start-etcd {DIRECTORIES}")
@@ -150,8 +167,9 @@ def settings_arrive_unchanged() -> None:
     serves("kelson")
     process = Path("/proc", Path("/run/kelson").read_text().strip())
     assert AWKWARD in (process / "cmdline").read_text().split("\0")
-    assert "--wal-dir=/var/lib/wal" in (process / "cmdline").read_text().split("\0")
-    assert f"ETCD_INITIAL_CLUSTER_TOKEN={AWKWARD}" in (process / "environ").read_text().split("\0")
+    variables = {f"ETCD_INITIAL_CLUSTER_TOKEN={AWKWARD}", f"ETCD_NAME={AWKWARD}", "ETCD_DATA_DIR=/var/lib/kelson", "ETCD_WAL_DIR=/var/lib/wal"}
+    assert variables <= set((process / "environ").read_text().split("\0"))
+    run("grep -x ReadWritePaths=-/run /etc/systemd/system/kelson.service.d/from-etcd.conf")
     assert run("stat -c %a /etc/kelson/kelson.env; cat /etc/kelson/kelson.env.old") == "600\n# edited\n"
     changes_nothing(f"from-etcd {DIRECTORIES}", "already runs Kelson", 0)
 
@@ -166,10 +184,50 @@ def mistakes_are_refused_while_kelson_serves() -> None:
     run("mv /run/etcd-data-dir /etc/kelson")
     changes_nothing(f"{back} --wal-dir ''", "Correct --wal-dir")
     changes_nothing(f"start-etcd {DIRECTORIES}", "Run kelson-move to-etcd first")
+    changes_nothing(f"{back} -- --no-such-flag", "kelson leave would fail")
+    changes_nothing(f"{back} -- /no/such/file", "/no/such/file does not exist")
+    for cause, text, remedy in [
+        ("chown root:keys /etc/m.key; chmod 640 /etc/m.key", "etcd's user cannot read /etc/m.key", "echo SupplementaryGroups=keys > /run/etcd.properties"),
+        ("chmod 644 /etc/m.key; chmod 466 /run/etcd.log", "etcd's user cannot write to /run/etcd.log", "chmod 666 /run/etcd.log"),
+        ("echo 'ExecStart={ path=/run/gone ; argv[]=etcd }' > /run/etcd.properties", "Install etcd", "rm /run/etcd.properties"),
+        ("echo WantedBy=app.service > /run/kelson.properties", "app.service depends on", "echo WantedBy=multi-user.target > /run/kelson.properties"),
+    ]:
+        run(cause)
+        changes_nothing(back, text)
+        run(remedy)
+        changes_nothing(f"{back} --check", "The checks passed", 0)
+
+
+def the_recovery_page_finds_the_wal() -> None:
+    assert "last T" in run(blocks("recovery.md")["The quorum is lost 1"])
+    run("systemctl start --no-block kelson")
+    serves("kelson")
+
+
+def the_way_back_uses_the_keys_of_the_member() -> None:
+    back, settings = f"to-etcd {DIRECTORIES}", Path("/etc/kelson/kelson.env")
+    run("cd /etc/kelson; head -c 32 /dev/urandom | base64 > data.keys; head -c 32 /dev/urandom | base64 > other.keys")
+    plain = settings.read_text()
+    settings.write_text(plain + "ETCD_ENCRYPTION_KEY_FILE=/etc/kelson/data.keys\n")
+    run("systemctl stop kelson; systemctl start --no-block kelson")
+    serves("kelson")
+    changes_nothing(f"{back} -- --encryption-key-file /etc/kelson/other.keys", "lacks a key")
+    changes_nothing(f"{back} --check -- --encryption-key-file /etc/kelson/data.keys", "The checks passed", 0)
+    settings.write_text(plain)
+    changes_nothing(back, "runs with encryption keys")
+    settings.write_text(plain + "ETCD_ENCRYPTION_KEY_COMMAND=false\n")
+    changes_nothing(back, "kelson leave would fail")
+    # systemd needs no quotes here.
+    settings.write_text(plain + "KEYS=/etc/kelson/data.keys\nETCD_ENCRYPTION_KEY_COMMAND=cat $KEYS\n")
+    run(f"install -o other /dev/null '{DATA}/neighbor'; kelson-move {back}; kelson-move start-etcd {DIRECTORIES}")
+    serves("etcd")
+    assert run(f"stat -c %U '{DATA}/neighbor'") == "other\n"
+    run(f"rm -rf '{DATA}'/member.* '{DATA}/neighbor' /var/lib/wal/wal.*; kelson-move from-etcd {DIRECTORIES}")
+    serves("kelson")
 
 
 def kelson_returns_after_a_refused_conversion() -> None:
-    status, output = attempt(f"kelson-move to-etcd {DIRECTORIES} -- /no/such/file")
+    status, output = attempt(f"kelson-move to-etcd {DIRECTORIES} -- /etc/hosts")
     assert status == 1 and "to-etcd is incomplete" in output, output
     changes_nothing(f"start-etcd {DIRECTORIES}", "Run kelson-move to-etcd first")
     run(f"kelson-move from-etcd {DIRECTORIES}")
@@ -205,6 +263,7 @@ def files_that_only_etcd_can_use_are_refused() -> None:
     for variable, flags, text in [
         ("", "--enable-log-rotation --log-outputs /run/logs/new.log", "cannot write to the log /run/logs/new.log"),
         ("ETCD_AUTH_ROOT_PASSWORD_FILE=/run/secret", "", "cannot read /run/secret"),
+        ("", "--listen-metrics-urls unix:///run/logs/socket", "cannot create files in /run/logs"),
         ("", "--log-outputs /run/log", "cannot write to the log /run/log"),
         # The user kelson need not be able to open a file that systemd passes as standard error.
         ("", "--log-outputs /dev/stderr", None),
@@ -241,10 +300,46 @@ def a_wal_flag_that_names_the_usual_place_moves_with_the_member() -> None:
     serves("etcd")
 
 
+def only_the_configuration_file_counts_if_etcd_has_one() -> None:
+    run(f"systemctl stop etcd; cp /etc/etcd.env /etc/etcd.flags /run; mv /var/lib/wal '{DATA}/member/wal'")
+    Path("/etc/etcd.yaml").write_text(f"name: from-the-file\ndata-dir: {DATA}\nwal-dir: {DATA}/member/wal\nelection-timeout: 500\n")
+    Path("/etc/etcd.env").write_text("ETCD_NAME=ignored ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:9")
+    Path("/etc/etcd.flags").write_text("--config-file etc/etcd.yaml --quota-backend-bytes 1")
+    run("systemctl start --no-block etcd")
+    serves("etcd")
+    move = f"from-etcd --data-dir '{DATA}'"
+    run("sleep 4; touch /etc/etcd.yaml")
+    changes_nothing(move, "has changed since etcd started")
+    run("systemctl stop etcd; systemctl start --no-block etcd")
+    serves("etcd")
+    assert "--quota-backend-bytes ETCD_" in run(f"kelson-move {move}")
+    serves("kelson")
+    assert "from-the-file" in run("etcdctl member list")
+    run(f"kelson-move to-etcd --data-dir '{DATA}'; kelson-move start-etcd --data-dir '{DATA}'; rm -rf '{DATA}'/member.*")
+    serves("etcd")
+    run(f"systemctl stop etcd; cp /run/etcd.env /run/etcd.flags /etc; mv '{DATA}/member/wal' /var/lib; systemctl start --no-block etcd")
+    serves("etcd")
+
+
+def a_path_that_the_unit_hides_is_refused() -> None:
+    run("mount -n -t tmpfs -o mode=755 home /home; mv /etc/m.crt /home; ln -s /home/m.crt /etc; echo ProtectHome=yes > /run/kelson.properties")
+    changes_nothing(f"from-etcd {DIRECTORIES}", "kelson.service cannot see /etc/m.crt")
+    run("rm /etc/m.crt /run/kelson.properties; mv /home/m.crt /etc; umount -n /home")
+
+
+def a_data_directory_on_a_shared_disk_is_bound_to_kelsons() -> None:
+    run(f"install -d -m 700 -o other /var/lib/etcd/db; install -d /var/lib/kelson; mount -n --bind '{DATA}' /var/lib/kelson")
+    run(f"kelson-move from-etcd {DIRECTORIES}")
+    serves("kelson")
+    run(f"kelson-move to-etcd {DIRECTORIES}; kelson-move start-etcd {DIRECTORIES}; rm -rf '{DATA}'/member.* /var/lib/wal/wal.*")
+    serves("etcd")
+    assert run("stat -c %U /var/lib/etcd/db; rmdir /var/lib/etcd/db; umount -n /var/lib/kelson") == "other\n"
+
+
 def the_data_directory_is_found_in_each_form_of_a_configuration_file() -> None:
     for line in ("data-dir: /a b  # SSD", "data-dir: /a b\r", "data-dir: '/a b' # SSD", '{"name": "m", "data-dir": "/a b", "x": 1}'):
         Path("/run/etcd.yaml").write_text(f"# data-dir: /old\n{line}\n")
-        assert run("""eval "$(sed -n '/^data_dir_in/,/^}/p' /run/bin/kelson-move)"; data_dir_in /run/etcd.yaml""") == "/a b\n", line
+        assert run("""eval "$(sed -n '/^value_in/,/^}/p' /run/bin/kelson-move)"; value_in /run/etcd.yaml data-dir""") == "/a b\n", line
 
 
 def neither_server_starts_without_the_disk_of_the_data() -> None:
@@ -267,13 +362,19 @@ def run_inside() -> None:
     create_machine()
     for test in (
         mistakes_are_refused_while_etcd_serves,
+        neighbors_are_spared,
+        a_path_that_the_unit_hides_is_refused,
         files_that_only_etcd_can_use_are_refused,
+        only_the_configuration_file_counts_if_etcd_has_one,
+        a_data_directory_on_a_shared_disk_is_bound_to_kelsons,
         the_data_returns_to_a_path_that_is_no_link_any_more,
         a_wal_flag_that_names_the_usual_place_moves_with_the_member,
         the_data_directory_is_found_in_each_form_of_a_configuration_file,
         an_abandoned_move_lets_etcd_start_again,
         settings_arrive_unchanged,
         mistakes_are_refused_while_kelson_serves,
+        the_recovery_page_finds_the_wal,
+        the_way_back_uses_the_keys_of_the_member,
         kelson_returns_after_a_refused_conversion,
         every_command_completes_after_an_interruption,
         neither_server_starts_without_the_disk_of_the_data,
