@@ -219,3 +219,32 @@ async fn each_member_shows_the_role_and_the_lag_of_a_replica() {
     cluster[REPLICA].signal(libc::SIGCONT);
     cluster.wait_for_metric(VOTER, &lag, 0).await;
 }
+
+#[tokio::test]
+async fn a_replica_that_was_forced_refuses_its_flag_and_spares_the_voter() {
+    let mut cluster = Members::start_single(&[LENIENT]).await;
+    let id = start_replica(&mut cluster, REPLICA).await;
+    cluster.kill(VOTER);
+    cluster.kill(REPLICA);
+    cluster.set_flag(REPLICA, "replica", "false");
+    cluster.set_flag(REPLICA, "force-new-cluster", "true");
+    cluster.spawn(REPLICA);
+    cluster.wait_until_healthy().await;
+    cluster.kill(REPLICA);
+    cluster.spawn(VOTER);
+    cluster.wait_until_healthy().await;
+
+    cluster.set_flag(REPLICA, "force-new-cluster", "false");
+    cluster.set_flag(REPLICA, "replica", "true");
+    cluster.spawn(REPLICA);
+    assert_eq!(cluster[REPLICA].ended().await.code(), Some(1));
+    let log = cluster.log(REPLICA);
+    let last = log.lines().last().unwrap_or_default();
+    assert!(last.contains("cannot start with --replica"), "{last}");
+    assert!(last.contains(&format!("etcdctl member remove {id:x}")), "{last}");
+
+    cluster.client(VOTER).remove_member(id).await.unwrap();
+    cluster.wipe(REPLICA);
+    start_replica(&mut cluster, REPLICA).await;
+    cluster.client(REPLICA).put("k", "v").await;
+}

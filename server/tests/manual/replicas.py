@@ -114,8 +114,8 @@ class Regions:
         assert is_learner_by_name("a") == {"a": False, "b": False, "c": False, "r": True}
         for name in ADDRESSES:
             assert keys(name) == self.written, (name, keys(name), self.written)
-        roles = re.search(r"`(Roles: .*?)`", PAGE)[1]
-        eventually(roles, lambda: f"{roles}\nChecked" in attempt(self.block("Add a replica 3")).stdout)
+        ending = re.search(r"```text\n(Roles: .*?)\d+\.\n```", PAGE, re.DOTALL)[1]
+        eventually(ending, lambda: re.search(rf"{re.escape(ending)}\d+\.\n\Z", attempt(self.block("Add a replica 3")).stdout))
         run(f"etcdctl --command-timeout 30s --endpoints {ENDPOINTS['a']} endpoint health --cluster")
 
 
@@ -160,6 +160,7 @@ def force_by_mistake(regions):
         regions.wait_for_exit(name)
     regions.stop("r")
     regions.start_voters()
+    assert "cannot start with --replica" in attempt(regions.block("Add a replica 2")).stderr
     run(regions.block("Go back 3") + regions.block("Go back 4"))
     add_a_replica(regions)
 
@@ -171,9 +172,7 @@ def fail_over_and_go_back(regions):
     assert "--replica has no effect" not in Path("r.log").read_text()
     regions.start("r", regions.block("Fail over 1"))
     regions.stop("r")
-    regions.start("r", regions.block("Fail over 1").replace("--force-new-cluster", "--replica"))
-    eventually("a warning", lambda: "--replica has no effect" in Path("r.log").read_text())
-    regions.stop("r")
+    assert "remove --replica" in attempt(regions.block("Fail over 1").replace("--force-new-cluster", "--replica")).stderr
     regions.start("r", regions.block("Fail over 1").replace(" --force-new-cluster", ""))
     regions.put("r", "alone")
     assert (keys("r"), is_learner_by_name("r")) == (regions.written, {"r": False})

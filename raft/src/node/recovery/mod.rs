@@ -6,12 +6,14 @@
 //! start.
 //!
 //! `copy.rs` handles a directory that was restored, and `force.rs` and `survey.rs` handle `--force-new-cluster`.
+//! `replica.rs` refuses `--replica` on a directory that was forced.
 
 mod copy;
 mod force;
 mod full_disk;
 mod opened;
 mod replay;
+mod replica;
 mod survey;
 
 use std::collections::BTreeMap;
@@ -59,6 +61,8 @@ pub(super) async fn recover(
             } else if options.force_new_cluster {
                 let survivor = Survivor::of(&opened, &config)?;
                 return Ok((opened, Some(survivor)));
+            } else if options.has_replica_flag {
+                replica::refuse_only_voter(&opened, &config)?;
             }
             Ok((opened, None))
         })
