@@ -22,6 +22,19 @@ impl AmnesiaGuard {
     /// # Errors
     /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.
     pub(crate) async fn check_peer(&self, exchange: Exchange<'_>) -> Result<(), String> {
+        if let Some(report) = exchange.report
+            && self.is_new_incarnation(exchange.peer, report)
+            && !mutant!("wiped-member-votes")
+        {
+            // A verdict must not wait for the sighted incarnation. It is reached again below, from the records of that time.
+            self.check(exchange)?;
+            self.refuse_copy(exchange, report).await?;
+        }
+        self.check_and_record(exchange).await
+    }
+
+    /// Does the part of [`Self::check_peer`] that is repeated while a connection lasts.
+    async fn check_and_record(&self, exchange: Exchange<'_>) -> Result<(), String> {
         let peer = exchange.peer;
         // Mutant: reports are neither checked nor recorded.
         if !mutant!("wiped-member-votes") {
@@ -60,7 +73,7 @@ impl AmnesiaGuard {
         exchange: Exchange<'_>,
         timeout: Duration,
     ) -> Result<(), String> {
-        let checking = tokio::time::timeout(timeout, self.check_peer(exchange));
+        let checking = tokio::time::timeout(timeout, self.check_and_record(exchange));
         checking.await.unwrap_or(Ok(()))
     }
 

@@ -20,7 +20,8 @@
 //! 1. At startup, the member adds a new incarnation to its file (`open.rs`, `file.rs`).
 //! 2. Both ends of every peer connection send their incarnations and their sightings in the hello. Each end checks the two
 //!    reports against each other (`check.rs`, with the rules in `evidence.rs` and `history.rs`).
-//! 3. `verdict.rs` decides whether the connection is accepted or closed, or whether this member stops.
+//! 3. `verdict.rs` decides whether the connection is accepted or closed, or whether this member stops. A new incarnation is
+//!    also refused while the sighted one still responds (`rival.rs`).
 //! 4. On an accepted connection, the sighting of a new incarnation is made durable before any Raft message passes
 //!    (`records.rs`).
 //! 5. A member that must stop marks its directory first (`refusal.rs`). `stopped.rs` reads that mark at the next startup.
@@ -48,6 +49,7 @@ mod open;
 mod records;
 mod refusal;
 pub(crate) mod restore;
+mod rival;
 pub(crate) mod stopped;
 #[cfg(test)]
 mod tests;
@@ -55,8 +57,8 @@ mod verdict;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use kelson_proto::peer;
 use kelson_storage::disk::Disk;
@@ -71,6 +73,7 @@ use tokio::time::Instant;
 use self::evidence::{NO_PROGRESS, progress_message};
 use self::file::IncarnationFile;
 use self::records::Records;
+pub(crate) use self::rival::RollCall;
 pub(crate) use self::verdict::HistoryReport;
 use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
@@ -168,6 +171,7 @@ pub(crate) struct AmnesiaGuard {
     has_heard: watch::Sender<bool>,
     /// The peers that were tried, and whether each has responded without contradicting this member.
     contacts: watch::Sender<BTreeMap<u64, bool>>,
+    roll_call: OnceLock<Box<dyn RollCall>>,
 }
 
 impl AmnesiaGuard {
@@ -262,6 +266,7 @@ impl AmnesiaGuard {
             .send_if_modified(|contacts| contacts.remove(&peer).is_some());
         let mut records = self.records.lock();
         records.logged.remove(&peer);
+        records.copies.remove(&peer);
         records.sighted_at.remove(&peer);
         records.logs.remove(&peer);
         records.version += u64::from(records.sightings.forget(peer));

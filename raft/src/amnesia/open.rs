@@ -1,6 +1,6 @@
 //! Startup of the guard: it reads the records, and adds this process to them as a new incarnation.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kelson_proto::peer;
 use kelson_storage::error::Fault;
@@ -62,6 +62,7 @@ impl AmnesiaGuard {
             // Mutant: an empty member takes part in Raft without the consent of a quorum.
             admitted: watch::Sender::new(is_admitted || mutant!("wiped-member-votes")),
             contacts: watch::Sender::default(),
+            roll_call: OnceLock::new(),
         })
     }
 }

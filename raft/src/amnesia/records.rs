@@ -42,6 +42,8 @@ pub(super) struct Records {
     pub(super) peer_urls: Vec<String>,
     /// By peer: the nonce of the last incarnation whose loss of state was logged.
     pub(super) logged: BTreeMap<u64, u64>,
+    /// By peer: the nonces of the incarnations that have run concurrently with the sighted one, newest first.
+    pub(super) copies: BTreeMap<u64, Vec<u64>>,
     /// By peer: when this process learned of the incarnation in its sighting.
     pub(super) sighted_at: BTreeMap<u64, Instant>,
     /// By connected peer: a position that its log has reached. It is kept only on a restored member.
@@ -87,6 +89,8 @@ impl AmnesiaGuard {
                     records.version += 1;
                     records.required = records.version;
                     records.sighted_at.insert(sighting.member, Instant::now());
+                    // Each copy is now either the sighted incarnation, or contradicted by it.
+                    records.copies.remove(&sighting.member);
                 }
             }
         }

@@ -1,5 +1,6 @@
 use std::path::Path;
 
+use futures::future::BoxFuture;
 use kelson_storage::testing::FaultyDisk;
 
 use super::check::OVERTAKEN_WITHIN;
@@ -49,11 +50,21 @@ fn at(term: u64, index: u64) -> LogPosition {
 fn start(id: u64, incarnation: u64, progress: LogPosition, restored: Option<LogPosition>) -> Member {
     let disk = FaultyDisk::new();
     disk.create_directory(Path::new("/member")).unwrap();
+    start_on(Arc::new(disk), id, incarnation, progress, restored)
+}
+
+fn start_on(
+    disk: Arc<dyn Disk>,
+    id: u64,
+    incarnation: u64,
+    progress: LogPosition,
+    restored: Option<LogPosition>,
+) -> Member {
     let progress = Arc::new(Mutex::new(progress));
     let shared = progress.clone();
     let parts = GuardParts {
         id,
-        disk: Arc::new(disk),
+        disk,
         data_dir: "/".into(),
         incarnation,
         progress: Box::new(move || *shared.lock()),
@@ -164,4 +175,76 @@ async fn a_report_that_a_restart_has_overtaken_is_refused_without_an_accusation(
         .await;
     assert!(refusal.unwrap_err().contains("outdated data directory"));
     assert!(informant.guard.records.lock().logged.contains_key(&2));
+}
+
+/// The process at the other end of a standing connection, which the test sets.
+#[derive(Clone, Default)]
+struct Connected(Arc<Mutex<Option<peer::IncarnationReport>>>);
+
+impl RollCall for Connected {
+    fn call(&self, _: u64, _: bool) -> BoxFuture<'static, Option<peer::IncarnationReport>> {
+        Box::pin(std::future::ready(self.0.lock().clone()))
+    }
+}
+
+/// Returns member 1, the member 2 that it has sighted, and its connection to that process.
+async fn connected_pair() -> (Member, Member, Connected) {
+    let (informant, original) = (start(1, 1, at(2, 9), None), start(2, 4, at(2, 9), None));
+    informant.hears(&original).await.unwrap();
+    let connected = Connected(Arc::new(Mutex::new(Some(original.guard.report_for(1)))));
+    informant.guard.set_roll_call(Box::new(connected.clone()));
+    (informant, original, connected)
+}
+
+impl Member {
+    /// Starts the next incarnation on this member's records.
+    fn successor(&self) -> Member {
+        let parts = &self.guard.parts;
+        start_on(
+            parts.disk.clone(),
+            parts.id,
+            parts.incarnation + 1,
+            at(2, 9),
+            None,
+        )
+    }
+}
+
+#[tokio::test]
+async fn a_copy_is_refused_while_the_original_responds_and_while_it_restarts() {
+    let (informant, original, connected) = connected_pair().await;
+    let copy = original.successor();
+    let refusal = informant.hears(&copy).await.unwrap_err();
+    assert!(refusal.contains("already runs elsewhere"), "{refusal}");
+    informant.hears(&original).await.unwrap();
+    original.hears(&informant).await.unwrap();
+
+    *connected.0.lock() = None;
+    informant.hears(&copy).await.unwrap_err();
+    informant.hears(&copy.successor()).await.unwrap_err();
+    informant.hears(&original.successor()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_copy_that_responds_at_the_peer_url_takes_over_once_the_original_is_gone() {
+    let (informant, original, connected) = connected_pair().await;
+    let copy = original.successor();
+    let report = copy.guard.report_for(1);
+    let response = Exchange {
+        is_response: true,
+        ..request(2, &report, Instant::now())
+    };
+    informant.guard.check_peer(response).await.unwrap_err();
+    *connected.0.lock() = None;
+    informant.guard.check_peer(response).await.unwrap();
+    informant.hears(&copy.successor()).await.unwrap();
+    original.hears(&informant).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_restarted_member_that_responds_itself_is_no_copy() {
+    let (informant, original, connected) = connected_pair().await;
+    let restarted = original.successor();
+    *connected.0.lock() = Some(restarted.guard.report_for(1));
+    informant.hears(&restarted).await.unwrap();
 }

@@ -173,6 +173,11 @@ async fn change(
 
 /// Opens a connection for the one request of a member without ids.
 pub(crate) async fn connect(transport: &dyn Transport, url: &str) -> io::Result<Connection> {
+    Ok(greet(transport, url).await?.0)
+}
+
+/// As [`connect`], and also returns the hello of the member at `url`.
+pub(crate) async fn greet(transport: &dyn Transport, url: &str) -> io::Result<(Connection, peer::Hello)> {
     let (reader, writer) = transport.connect(url).await?;
     let mut connection = Connection::bare(reader, writer);
     let hello = peer::Hello {
@@ -191,7 +196,7 @@ pub(crate) async fn connect(transport: &dyn Transport, url: &str) -> io::Result<
     if !answer.refusal.is_empty() {
         return Err(invalid(format!("it refused: {}", answer.refusal)));
     }
-    Ok(connection)
+    Ok((connection, answer))
 }
 
 /// The fixed response of a member that runs no node yet to one kind of request.

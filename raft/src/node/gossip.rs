@@ -165,13 +165,15 @@ async fn exchange_reports(context: Arc<PeerContext>, peer: u64) {
     }
 }
 
-async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Result<()> {
-    let (guard, health, statuses) = (&context.amnesia, &context.health, &context.directory.statuses);
-    let expected = statuses.applied_anywhere();
-    let (kind, began) = (Kind::IncarnationReport, Instant::now());
-    let report = guard.report_for(peer);
+/// Sends this member's reports to `peer`, and returns those of the process at the other end of `session`.
+pub(super) async fn request_reports(
+    context: &PeerContext,
+    peer: u64,
+    session: &Session,
+) -> io::Result<(peer::IncarnationReport, ReportExtension)> {
+    let (kind, report) = (Kind::IncarnationReport, context.amnesia.report_for(peer));
     let own = ReportExtension {
-        health: Some(health.report()),
+        health: Some(context.health.report()),
         history: Some(context.history_for(peer)),
         bulletin: context.directory.bulletin.compose(),
     };
@@ -181,8 +183,13 @@ async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Re
         bytes,
         Box::new(move |writer| writer.put_extended(kind, &report, &own)),
     )?;
-    let response = response.await.map_err(|_| ended())?;
-    let (report, extension): (peer::IncarnationReport, ReportExtension) = response.extended(kind)?;
+    response.await.map_err(|_| ended())?.extended(kind)
+}
+
+async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Result<()> {
+    let (guard, health, statuses) = (&context.amnesia, &context.health, &context.directory.statuses);
+    let (expected, began) = (statuses.applied_anywhere(), Instant::now());
+    let (report, extension) = request_reports(context, peer, session).await?;
     health.responded(peer, extension.health, began.elapsed());
     let exchange = context.response_of(peer, Some(&report), extension.history, began);
     let met = guard.check_peer_again(exchange, health.election_timeout / 10);

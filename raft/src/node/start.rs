@@ -28,6 +28,7 @@ use super::gossip::Gossip;
 use super::purge::{Retention, purge_log};
 use super::recovery::{Opened, Replay, parent, recover, unusable};
 use super::relay::derive;
+use super::roll_call::StandingConnections;
 use super::roster::RosterWatch;
 use super::session::SessionStart;
 use super::space::{SpaceKeeper, SpaceState};
@@ -588,6 +589,8 @@ fn start_election(base: &Base, consensus: &ConsensusLayer) -> ElectionLayer {
         network: consensus.network.clone(),
         interval: config.heartbeat,
     };
+    let connections = StandingConnections(Arc::downgrade(context));
+    context.amnesia.set_roll_call(Box::new(connections));
     tasks.spawn(campaign.run());
     tasks.spawn(context.amnesia.clone().run());
     tasks.spawn(gossip.run());

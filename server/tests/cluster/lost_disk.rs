@@ -209,3 +209,35 @@ async fn a_late_founding_member_joins_even_when_it_is_needed_for_the_quorum() {
     cluster.wait_until_healthy().await;
     assert!(cluster.client(2).get("before").await.is_some());
 }
+
+#[tokio::test]
+async fn a_copy_that_is_started_elsewhere_is_refused_and_the_original_keeps_running() {
+    let (mut cluster, leader, [original, other]) = start().await;
+    // After a write, the copy would be refused for its outdated log. So wait until the members have stopped writing by themselves.
+    eventually("a quiet cluster", async || {
+        let before = cluster.status(leader).await.map(|status| status.raft_index);
+        sleep(Duration::from_secs(5)).await;
+        before == cluster.status(leader).await.map(|status| status.raft_index)
+    })
+    .await;
+    let clone = cluster.reserve(&[]);
+    cluster[original].signal(libc::SIGSTOP);
+    copy(cluster.data(original), cluster.data(clone));
+    cluster[original].signal(libc::SIGCONT);
+    cluster.spawn(clone);
+    for peer in [leader, other] {
+        cluster[peer]
+            .logs("runs on a copy of a remote peer's data directory")
+            .await;
+    }
+    cluster[clone].logs("already runs elsewhere").await;
+
+    // The copy does not take the place of an original that is restarting.
+    cluster.kill(original);
+    sleep(TWO_ELECTIONS).await;
+    cluster.spawn(original);
+    eventually("the original", async || cluster.is_healthy(original).await).await;
+    cluster.kill(clone);
+    let revision = cluster.client(original).put("k", "v").await;
+    cluster.assert_equal_hashes(revision).await;
+}

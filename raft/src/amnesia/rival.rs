@@ -1,0 +1,100 @@
+//! Detection of a copy of a data directory that is started while the original still runs, as on a cloned virtual machine.
+//!
+//! The copy's report looks like that of a restarted member. A sighting of the copy would contradict the original, and stop it
+//! for good. So before a new incarnation is recorded, the sighted one gets a request on its standing connection. A response
+//! proves that both run, and the copy is refused.
+//!
+//! This only protects availability. If the original does not respond, the copy takes its place like any restarted member, and
+//! the original stops when it returns.
+
+use futures::future::BoxFuture;
+use kelson_proto::peer;
+
+use super::{AmnesiaGuard, Exchange};
+
+/// Number of copies of one member that are remembered. A copy that is forgotten is found again while the original responds.
+const COPIES_MAX: usize = 16;
+
+/// Reaches the process that this member's standing connection to a peer leads to.
+pub(crate) trait RollCall: Send + Sync {
+    /// Returns the report with which that process of `peer` responds to a new request, or `None` if it does not respond or
+    /// there is no connection. With `awaits_first_dial`, it first waits for the outcome of the first dial. All waits are bounded.
+    fn call(&self, peer: u64, awaits_first_dial: bool)
+    -> BoxFuture<'static, Option<peer::IncarnationReport>>;
+}
+
+impl AmnesiaGuard {
+    /// Sets the means to reach a sighted incarnation. Without it, no copy is detected. A second call changes nothing.
+    pub(crate) fn set_roll_call(&self, roll_call: Box<dyn RollCall>) {
+        self.roll_call.get_or_init(|| roll_call);
+    }
+
+    /// Whether `report` is from another process of `peer` than the one in this member's sighting.
+    pub(super) fn is_new_incarnation(&self, peer: u64, report: &peer::IncarnationReport) -> bool {
+        let records = self.records.lock();
+        (records.sightings.of(peer)).is_some_and(|seen| !is_running(report, seen.nonce))
+    }
+
+    /// Refuses the new incarnation that has sent `report`, if the sighted one still runs.
+    ///
+    /// # Errors
+    /// The reason for closing the connection.
+    pub(super) async fn refuse_copy(
+        &self,
+        exchange: Exchange<'_>,
+        report: &peer::IncarnationReport,
+    ) -> Result<(), String> {
+        let peer = exchange.peer;
+        let is_known_copy = (self.records.lock().copies.get(&peer))
+            .is_some_and(|copies| copies.iter().any(|copy| has_run_as(report, *copy)));
+        // A known copy must not take over while the original restarts. It may do so once it responds at the member's peer URL,
+        // which shows that an operator has moved the member.
+        if is_known_copy && !exchange.is_response {
+            return Err(refusal(peer));
+        }
+        let (Some(roll_call), Some(running)) = (self.roll_call.get(), report.own.last()) else {
+            return Ok(());
+        };
+        // A member that is starting has no connection to the original yet. It does not wait for one if the peer is starting
+        // too, because each would wait for the other. Only a peer that has heard its peers passes on its sightings of them.
+        let has_peer_heard = report.sightings.iter().any(|seen| seen.member != self.parts.id);
+        let awaits_first_dial = !self.has_heard() && has_peer_heard && !exchange.is_response;
+        let Some(response) = roll_call.call(peer, awaits_first_dial).await else {
+            return Ok(());
+        };
+
+        let mut records = self.records.lock();
+        let is_sighted = (records.sightings.of(peer)).is_some_and(|seen| is_running(&response, seen.nonce));
+        // The process that has responded may be the sender of `report` itself, or its successor.
+        if !is_sighted || has_run_as(&response, running.nonce) {
+            return Ok(());
+        }
+        if !is_known_copy {
+            let copies = records.copies.entry(peer).or_default();
+            copies.truncate(COPIES_MAX - 1);
+            copies.insert(0, running.nonce);
+            tracing::error!(
+                remote_peer_id = format!("{peer:x}"),
+                "a second process runs on a copy of a remote peer's data directory, and is refused"
+            );
+        }
+        Err(refusal(peer))
+    }
+}
+
+/// Whether the sender of `report` is the incarnation with `nonce`.
+fn is_running(report: &peer::IncarnationReport, nonce: u64) -> bool {
+    report.own.last().is_some_and(|running| running.nonce == nonce)
+}
+
+/// Whether the sender of `report` is the incarnation with `nonce`, or a later one on the same directory.
+fn has_run_as(report: &peer::IncarnationReport, nonce: u64) -> bool {
+    report.own.iter().any(|own| own.nonce == nonce)
+}
+
+fn refusal(peer: u64) -> String {
+    format!(
+        "member {peer:x} already runs elsewhere, and this process has a copy of its data directory. Stop this process. To clone \
+         the cluster, run `etcdctl snapshot save`, and `kelson snapshot restore` with a new --initial-cluster-token"
+    )
+}
