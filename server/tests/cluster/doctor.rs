@@ -176,3 +176,142 @@ async fn a_downgrade_and_settings_that_differ_or_are_unsafe_are_advice() {
     cluster.spawn(2);
     advises(&cluster, &["unsafe_no_fsync", "quotas"]).await;
 }
+
+/// Starts a cluster whose members have certificate files of their own, from one CA. Returns it with that CA.
+async fn start_with_peer_tls() -> (Members, rcgen::CertifiedIssuer<'static, rcgen::KeyPair>) {
+    let mut parameters = rcgen::CertificateParams::default();
+    parameters
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "ca");
+    parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let key = rcgen::KeyPair::generate().expect("randomness");
+    let ca = rcgen::CertifiedIssuer::self_signed(parameters, key).expect("valid parameters");
+    let mut cluster = Members::prepared(&kelson(), &[]);
+    for member in 0..MEMBERS {
+        cluster[member].peer_url = cluster[member].peer_url.replace("http:", "https:");
+        std::fs::write(peer_file(&cluster[member], "trusted-ca"), ca.pem())
+            .expect("scratch space is writable");
+        renew(&cluster[member], &ca, "127.0.0.1", &[]);
+        for kind in ["cert", "key", "trusted-ca"] {
+            let file = peer_file(&cluster[member], kind).display().to_string();
+            cluster.set_flag(member, &format!("peer-{kind}-file"), &file);
+        }
+    }
+    Member::bootstrap(&mut cluster.members);
+    cluster.spawn_all();
+    cluster.wait_until_healthy().await;
+    (cluster, ca)
+}
+
+fn peer_file(member: &Member, kind: &str) -> std::path::PathBuf {
+    member.scratch.join(format!("{}.{kind}", member.name))
+}
+
+/// Gives `member` a new certificate for `address`. Without `usages`, it is valid for any.
+fn renew(
+    member: &Member,
+    ca: &rcgen::Issuer<'_, rcgen::KeyPair>,
+    address: &str,
+    usages: &[rcgen::ExtendedKeyUsagePurpose],
+) {
+    let mut parameters = rcgen::CertificateParams::new([address.to_owned()]).expect("a valid name");
+    parameters.extended_key_usages = usages.to_vec();
+    let key = rcgen::KeyPair::generate().expect("randomness");
+    let certificate = parameters.signed_by(&key, ca).expect("valid parameters");
+    std::fs::write(peer_file(member, "cert"), certificate.pem()).expect("scratch space is writable");
+    std::fs::write(peer_file(member, "key"), key.serialize_pem()).expect("scratch space is writable");
+}
+
+async fn no_fault(cluster: &Members) {
+    eventually("no fault", async || findings(cluster, "fault").is_empty()).await;
+}
+
+/// Waits until every member has checked its certificates against the member list, which it does every 5 s.
+async fn wait_for_a_check_of_the_certificates() {
+    tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+}
+
+#[tokio::test]
+async fn a_renewal_that_would_break_the_next_restart_is_named_until_it_is_corrected() {
+    let (cluster, ca) = start_with_peer_tls().await;
+    let id = Some(cluster.client(2).member_id().await);
+    wait_for_a_check_of_the_certificates().await;
+
+    renew(&cluster[2], &ca, "127.0.0.77", &[]);
+    only_fault(
+        &cluster,
+        "refused_certificate",
+        id,
+        "valid for 127.0.0.77, not 127.0.0.1",
+    )
+    .await;
+    cluster[2].logs("peers will refuse this certificate").await;
+    renew(
+        &cluster[2],
+        &ca,
+        "127.0.0.1",
+        &[rcgen::ExtendedKeyUsagePurpose::ServerAuth],
+    );
+    only_fault(&cluster, "refused_certificate", id, "InvalidPurpose").await;
+    renew(&cluster[2], &ca, "127.0.0.1", &[]);
+    no_fault(&cluster).await;
+
+    let other_key = peer_file(&cluster[1], "key");
+    std::fs::copy(other_key, peer_file(&cluster[2], "key")).expect("scratch space is writable");
+    only_fault(
+        &cluster,
+        "unloadable_certificate",
+        id,
+        "private key does not match",
+    )
+    .await;
+    renew(&cluster[2], &ca, "127.0.0.1", &[]);
+    no_fault(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_certificate_from_a_ca_that_only_its_own_member_trusts_is_found_by_test_dials() {
+    let (cluster, ca) = start_with_peer_tls().await;
+    let id = Some(cluster.client(2).member_id().await);
+    no_fault(&cluster).await;
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a valid name");
+    for (kind, content) in [
+        ("trusted-ca", ca.pem() + &made.cert.pem()),
+        ("cert", made.cert.pem()),
+        ("key", made.signing_key.serialize_pem()),
+    ] {
+        std::fs::write(peer_file(&cluster[2], kind), content).expect("scratch space is writable");
+    }
+    only_fault(&cluster, "new_connections", id, "a TLS certificate is rejected").await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_left_its_peer_url_is_named_until_the_list_is_updated() {
+    let mut cluster = Members::start_light(&kelson(), &[]).await;
+    let (id, listed) = (cluster.client(2).member_id().await, cluster[2].peer_url.clone());
+    cluster.kill(2);
+    cluster[2].peer_url = unused_url();
+    cluster.spawn(2);
+    only_fault(
+        &cluster,
+        "peer_url",
+        Some(id),
+        &format!("the member list has {listed}"),
+    )
+    .await;
+
+    let (client, url) = (cluster.client(0), cluster[2].peer_url.clone());
+    eventually("the update", async || {
+        client.update_member(id, &[&url]).await.ok()
+    })
+    .await;
+    no_fault(&cluster).await;
+
+    // The flag only matters at the first start, so another value is harmless while the listed URL works.
+    cluster.kill(2);
+    cluster[2].peer_url = unused_url();
+    cluster.set_flag(2, "listen-peer-urls", &url);
+    cluster.spawn(2);
+    cluster.wait_until_healthy().await;
+    no_fault(&cluster).await;
+}

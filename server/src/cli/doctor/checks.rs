@@ -130,13 +130,38 @@ fn latencies(report: &Report) -> Vec<Finding> {
                 ROUND_TRIP_US
             };
             findings.extend(member.round_trip_us.filter(|time| *time >= slow_us).map(|time| {
-                let text = format!("A round trip between members {name} and {} takes {}.", member.name, micros(time));
-                let remedy = "Move them closer, or set --heartbeat-interval to about that time and --election-timeout to ten times it.";
-                Finding::new(Advice, "slow_link", None, text, remedy)
+                let text = format!(
+                    "A round trip between members {name} and {} takes {}.",
+                    member.name,
+                    micros(time)
+                );
+                Finding::new(Advice, "slow_link", None, text, &slow_link_remedy(report, member))
             }));
         }
     }
     findings
+}
+
+/// Returns the remedy for a slow link between the reporting member and `other`. Lost packets lengthen a round trip as distance
+/// does. If one end leads, every write can wait for the link, and another leader helps immediately.
+fn slow_link_remedy(report: &Report, other: &Member) -> String {
+    let general = "Check the link for packet loss. If the members are far apart, move them closer, or set --heartbeat-interval to \
+                   about that time and --election-timeout to ten times it.";
+    let is_of_leader = report.leads() || report.leader_id() == Some(&other.id);
+    let can_lead = |member: &&Member| member.role == "follower" && member.is_connected && !member.is_witness;
+    let own = report.members.iter().find(|member| member.id == report.member_id);
+    let is_between_voters = other.is_voter() && own.is_some_and(Member::is_voter);
+    let is_end = |member: &&Member| member.id == other.id || member.id == report.member_id;
+    let successor = report.members.iter().filter(can_lead).min_by_key(is_end);
+    match (report.leader_id(), successor) {
+        (Some(leader), Some(successor)) if is_of_leader && is_between_voters => format!(
+            "If all links of the leader {} are slow, run `etcdctl move-leader {}` to make {} the leader. {general}",
+            report.name_of(leader),
+            successor.id,
+            report.name_of(&successor.id)
+        ),
+        _ => general.to_owned(),
+    }
 }
 
 fn exposure(report: &Report, listener: &Listener) -> Option<Finding> {

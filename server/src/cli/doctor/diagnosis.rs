@@ -7,7 +7,7 @@ use super::finding::Severity::Fault;
 use super::network::Network;
 use super::sides::{self, Side};
 use super::survey::ClusterReports;
-use super::{checks, clocks, problems, replicas};
+use super::{checks, clocks, problems, replicas, restart};
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
 pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {
@@ -95,6 +95,7 @@ fn within<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding> {
         }));
     }
     findings.extend(problems);
+    findings.extend(restart::findings(side, &cut_off));
     findings.extend(sides::views(&network.linked_reports()));
     findings.extend(sides::settings(side));
     findings.extend(clocks::skew(&side.reports));

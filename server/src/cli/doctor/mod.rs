@@ -11,6 +11,7 @@ mod finding;
 mod network;
 mod problems;
 mod replicas;
+mod restart;
 mod sides;
 mod survey;
 #[cfg(test)]

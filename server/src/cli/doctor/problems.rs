@@ -71,7 +71,7 @@ fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding
             false,
             Some("Find the client with `kelson status`, and make it read faster or watch fewer keys."),
         ),
-        "slow_disk" | "narrow_link" => (true, None),
+        "slow_disk" | "narrow_link" | "refused_certificate" | "unloadable_certificate" => (true, None),
         _ => (false, None),
     };
     let name = member_id.map(|id| report.name_of(id));

@@ -31,8 +31,10 @@ pub(super) struct Waiting {
     pub wait: Wait,
 }
 
-/// Asks `endpoints`, and then the other members at the URLs that they advertise.
+/// Asks `endpoints`, and then the other members at the URLs that they advertise. Last, it has each member dial its peers.
 pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterReports {
+    // The URL that has given each report.
+    let mut sources = Vec::new();
     let mut survey = ClusterReports::default();
     for (url, report) in endpoints
         .iter()
@@ -40,7 +42,10 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
     {
         match report {
             Ok(report) if survey.reports.iter().any(|seen| ids(seen) == ids(&report)) => {}
-            Ok(report) => survey.reports.push(report),
+            Ok(report) => {
+                survey.reports.push(report);
+                sources.push(url.clone());
+            }
             Err(NoReport::Waits(wait)) => survey.waiting.push(Waiting {
                 url: url.clone(),
                 member_id: None,
@@ -65,8 +70,11 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
     .await;
     for (member, report) in others.into_iter().zip(found) {
         match report {
-            Ok(report) if survey.reports.iter().any(|seen| ids(seen) == ids(&report)) => {}
-            Ok(report) => survey.reports.push(report),
+            Ok((report, _)) if survey.reports.iter().any(|seen| ids(seen) == ids(&report)) => {}
+            Ok((report, url)) => {
+                survey.reports.push(report);
+                sources.push(url);
+            }
             Err(Missing::Waits(waiting)) => {
                 survey.waiting.retain(|given| given.url != waiting.url);
                 survey.waiting.push(*waiting);
@@ -74,6 +82,8 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
             Err(Missing::Failed(cause)) => survey.unchecked.push((member, cause)),
         }
     }
+    let asked = survey.reports.iter_mut().zip(&sources);
+    join_all(asked.map(|(report, url)| add_test_dials(reports, url, report))).await;
     survey.reports.sort_by(|one, other| one.name.cmp(&other.name));
     survey
 }
@@ -104,18 +114,33 @@ async fn fetch(reports: &Reports, url: &Url) -> Result<Report, NoReport> {
     parse(&reports.of(url, "").await?).map_err(NoReport::Failed)
 }
 
+/// Has the member at `url` dial its peers, and adds the failures to its `report`. This is a request of its own, so that a dial
+/// which outlasts `--command-timeout` does not cost the report.
+async fn add_test_dials(reports: &Reports, url: &Url, report: &mut Report) {
+    // Releases before 0.7.0 make no test dials.
+    if report.advertised_peer_urls.is_empty() {
+        return;
+    }
+    let tested = reports.with_query(url, "dial=true").await;
+    let tested = tested.ok().and_then(|body| parse(&body).ok());
+    // A load balancer may have chosen another member.
+    let tested = tested.filter(|tested| ids(tested) == ids(report));
+    report.failed_dials = tested.and_then(|tested| tested.failed_dials);
+}
+
 /// Why a listed member gave no report.
 enum Missing {
     Waits(Box<Waiting>),
     Failed(String),
 }
 
+/// Returns the report of `member`, and the URL that has given it.
 async fn ask(
     reports: &Reports,
     cluster_id: &str,
     member: &Member,
     needs_tls: bool,
-) -> Result<Report, Missing> {
+) -> Result<(Report, Url), Missing> {
     let mut cause = "it advertises no client URL".to_owned();
     for url in member
         .client_urls
@@ -128,10 +153,10 @@ async fn ask(
             continue;
         }
         cause = match fetch(reports, &url).await {
-            Ok(report) if ids(&report) == (cluster_id, &member.id) => return Ok(report),
+            Ok(report) if ids(&report) == (cluster_id, &member.id) => return Ok((report, url)),
             // A restore has given that member's place to one of another cluster, or has forgotten that member.
             Ok(report) if report.cluster_id != cluster_id && has_peer_urls_of(&report, member) => {
-                return Ok(report);
+                return Ok((report, url));
             }
             Ok(report) => format!(
                 "{url} leads to member {} of cluster {}",

@@ -7,7 +7,7 @@ use super::survey::{ClusterReports, Waiting};
 use crate::config::urls::Url;
 use crate::frontend::http::wait::{Reason, Wait};
 use crate::frontend::status_page::report::{
-    Election, Link, Listener, Member, Problem, Quotas, Report, Snapshot,
+    Election, FailedDial, Link, Listener, Member, Problem, Quotas, Report, Snapshot,
 };
 
 const NOW_MS: u64 = 1_000_000_000;
@@ -496,4 +496,75 @@ fn the_lag_of_a_replica_is_reported_only_beside_a_leader() {
     };
     assert!(has_lag(&reports));
     assert!(!has_lag(&reports[1..2]));
+}
+
+#[test]
+fn a_slow_link_of_the_leader_gets_the_advice_to_move_the_leadership() {
+    let remedy = |from: usize, to: usize| {
+        let mut reports = cluster("abc");
+        reports[from].members[to].round_trip_us = Some(200_000);
+        findings(reports).remove(0).remedy
+    };
+    assert!(remedy(0, 1).contains("`etcdctl move-leader c`"));
+    assert!(remedy(0, 2).contains("`etcdctl move-leader b`"));
+    assert!(!remedy(1, 2).contains("move-leader"));
+}
+
+/// Returns the reports of `ids` in which the test dials fail that `dials` lists as pairs of letters. A member's URL is its id.
+fn with_failed_dials(ids: &str, dials: &str, error: &str) -> Vec<Report> {
+    let mut reports = cluster(ids);
+    for report in &mut reports {
+        report.advertised_peer_urls = vec![report.member_id.clone()];
+        for member in &mut report.members {
+            member.peer_urls = vec![member.id.clone()];
+        }
+        let targets = dials
+            .split_whitespace()
+            .filter_map(|dial| dial.strip_prefix(&report.member_id));
+        let failed = targets.map(|to| FailedDial {
+            member_id: to.to_owned(),
+            url: to.to_owned(),
+            error: error.to_owned(),
+        });
+        report.failed_dials = Some(failed.collect());
+    }
+    reports
+}
+
+#[test]
+fn failed_test_dials_are_put_on_the_member_that_has_the_fault() {
+    for (dials, expected) in [
+        ("", ""),
+        ("ac bc", "new_connections!c"),
+        ("ca cb", "new_connections!c"),
+        ("bc", "new_connections!c"),
+        ("ca cb ac bc", "new_connections!c"),
+        ("ab cb ac bc", "new_connections!b new_connections!c"),
+    ] {
+        assert_eq!(
+            labels(with_failed_dials("abc", dials, "timed out")),
+            expected,
+            "{dials}"
+        );
+    }
+    let mut cut_off = with_failed_dials("abc", "ac bc", "timed out");
+    fail(&mut cut_off, "*c c*", "");
+    assert_eq!(labels(cut_off), "unreachable!c");
+}
+
+#[test]
+fn a_listed_url_is_blamed_only_if_it_fails_and_is_a_fault_only_if_no_other_works() {
+    let moved = |ids, dials| {
+        let mut reports = with_failed_dials(ids, dials, "Connection refused");
+        reports[0].advertised_peer_urls = vec!["http://new:2380".to_owned()];
+        reports
+    };
+    assert_eq!(labels(moved("abc", "")), "");
+    assert_eq!(labels(moved("abc", "ba ca")), "peer_url!a");
+    assert_eq!(labels(moved("a", "aa")), "peer_url voters");
+    let mut with_two = moved("abc", "ba ca");
+    for report in &mut with_two {
+        report.members[0].peer_urls.push("http://new:2380".to_owned());
+    }
+    assert_eq!(labels(with_two), "peer_url");
 }

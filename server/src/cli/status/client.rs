@@ -60,8 +60,14 @@ impl Reports {
 
     /// Returns the report of the member at `url`, as JSON.
     pub(crate) async fn of(&self, url: &Url, prefix: &str) -> Result<Bytes, NoReport> {
+        let encoded: String = prefix.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        self.with_query(url, &format!("prefix={encoded}")).await
+    }
+
+    /// As [`Self::of`], for a `query` that is already percent-encoded.
+    pub(crate) async fn with_query(&self, url: &Url, query: &str) -> Result<Bytes, NoReport> {
         let limit = self.dialer.access.timeout;
-        let fetched = tokio::time::timeout(limit, self.fetch(url, prefix)).await;
+        let fetched = tokio::time::timeout(limit, self.fetch(url, query)).await;
         let fetched = fetched.map_err(|_| NoReport::Failed(format!("no response within {limit:?}")))?;
         fetched.map_err(|error| {
             let error = match error.downcast() {
@@ -73,10 +79,9 @@ impl Reports {
         })
     }
 
-    async fn fetch(&self, url: &Url, prefix: &str) -> Result<Bytes, AnyError> {
-        let encoded: String = prefix.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    async fn fetch(&self, url: &Url, query: &str) -> Result<Bytes, AnyError> {
         let get = |token: Option<&str>| {
-            let mut request = Request::get(format!("{REPORT_PATH}?prefix={encoded}"));
+            let mut request = Request::get(format!("{REPORT_PATH}?{query}"));
             if let Some(token) = token {
                 request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
             }

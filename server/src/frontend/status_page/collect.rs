@@ -11,8 +11,8 @@ use kelson_storage::command::AlarmKind;
 
 use super::breakdown::breakdown;
 use super::history::History;
-use super::report::{self, Report, micros, millis};
-use super::{problems, writes};
+use super::report::{self, MEMBERS_MAX, Report, URLS_MAX, micros, millis};
+use super::{problems, restart, writes};
 use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
 use crate::archive::member::Task;
@@ -30,18 +30,16 @@ use crate::watch::SlowWatcher;
 const KEY_ROWS_MAX: usize = 30;
 /// Most rows of writes by prefix. The sample is too small to rank more.
 const WRITE_ROWS_MAX: usize = 10;
-/// Most members, most alarms, and most one-way links in a report.
-const MEMBERS_MAX: usize = 64;
 /// Most prefixes with a limit in a report.
 const PREFIX_QUOTAS_MAX: usize = 20;
 /// Keys that show that kube-apiserver uses the store. It writes the first at its first compaction.
 const KUBERNETES_KEYS: [&[u8]; 2] = [b"compact_rev_key", b"/registry/namespaces/kube-system"];
-/// Most client URLs, and most peer URLs, of one member.
-const URLS_MAX: usize = 4;
 
 /// What a report tells of the member's configuration.
 pub(super) struct Settings {
     listeners: Vec<report::Listener>,
+    /// `--initial-advertise-peer-urls`.
+    pub(super) advertised_peer_urls: Vec<String>,
     unsafe_no_fsync: bool,
     max_learners: u64,
     compacts_near_quota: bool,
@@ -56,6 +54,9 @@ impl Settings {
         };
         Self {
             listeners: listeners(&settings.config),
+            advertised_peer_urls: (settings.config.cluster.advertise_peer_urls.iter())
+                .map(Url::to_string)
+                .collect(),
             unsafe_no_fsync: settings.config.unsafe_no_fsync,
             max_learners: settings.config.membership.max_learners,
             compacts_near_quota: settings.later.quotas.compacts_near_quota,
@@ -106,6 +107,13 @@ pub(super) async fn report(
         elections: Some(context.node.elections().iter().rev().map(election).collect()),
         certificates: certificates.expiries().iter().map(certificate).collect(),
         listeners: settings.listeners.clone(),
+        advertised_peer_urls: settings
+            .advertised_peer_urls
+            .iter()
+            .take(URLS_MAX)
+            .map(bounded)
+            .collect(),
+        failed_dials: None,
         alarms: reader.alarms().into_iter().take(MEMBERS_MAX).map(alarm).collect(),
         database: report::Database {
             in_use_bytes: size.in_use,
@@ -151,6 +159,9 @@ pub(super) async fn report(
     report
         .problems
         .extend(problems::of_volumes(context, &report.member_id));
+    for flaw in certificates.flaws() {
+        report.problems.push(restart::problem(&flaw, &report.member_id));
+    }
     report
 }
 

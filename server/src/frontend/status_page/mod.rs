@@ -5,6 +5,7 @@
 //! | `assets/` | the page, as plain HTML, CSS and JavaScript modules |
 //! | [`report`] | the JSON document |
 //! | `collect.rs`, `problems.rs`, `breakdown.rs` | building the document; its list of problems; its tables by prefix |
+//! | `restart.rs` | test dials and flawed certificates, which show whether a restart would work |
 //! | [`units`] | sizes and durations as text |
 //! | `history.rs`, `writes.rs` | the task that samples request counters and written keys |
 //!
@@ -16,6 +17,7 @@ mod collect;
 mod history;
 mod problems;
 pub(crate) mod report;
+mod restart;
 pub(crate) mod units;
 mod writes;
 
@@ -121,6 +123,7 @@ pub(crate) struct StatusPage {
     history: Arc<History>,
     certificates: Certificates,
     settings: collect::Settings,
+    test_dials: restart::TestDials,
 }
 
 impl StatusPage {
@@ -137,6 +140,7 @@ impl StatusPage {
             history,
             certificates,
             settings: collect::Settings::of(settings),
+            test_dials: restart::TestDials::default(),
         };
         (page, sampling)
     }
@@ -183,7 +187,7 @@ impl StatusPage {
         match key_text::unescape(query.first("prefix")) {
             Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => {
                 let context = self.router.context();
-                let report = collect::report(
+                let mut report = collect::report(
                     context,
                     &self.history,
                     &self.certificates,
@@ -192,6 +196,10 @@ impl StatusPage {
                     shows_keys,
                 )
                 .await;
+                if query.first("dial") == "true" {
+                    let advertised = &self.settings.advertised_peer_urls;
+                    report.failed_dials = Some(self.test_dials.run(&context.node, advertised).await);
+                }
                 json(StatusCode::OK, &report)
             }
             Some(_) => failure(

@@ -6,6 +6,11 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Most members, most alarms, and most one-way links in a report.
+pub(super) const MEMBERS_MAX: usize = 64;
+/// Most client URLs, and most peer URLs, of one member.
+pub(super) const URLS_MAX: usize = 4;
+
 /// What one member knows about itself and its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Report {
@@ -43,6 +48,11 @@ pub(crate) struct Report {
     /// Release 0.2.0 does not send it.
     #[serde(default)]
     pub listeners: Vec<Listener>,
+    /// `--initial-advertise-peer-urls`. Releases before 0.7.0 do not send it.
+    #[serde(default)]
+    pub advertised_peer_urls: Vec<String>,
+    /// The test dials that have failed. `None` unless the request has asked for test dials.
+    pub failed_dials: Option<Vec<FailedDial>>,
     pub alarms: Vec<Alarm>,
     pub database: Database,
     /// `None` from releases before 0.5.0.
@@ -217,6 +227,15 @@ pub(crate) struct Stall {
 pub(crate) struct Link {
     pub from_id: String,
     pub to_id: String,
+}
+
+/// A peer URL in the member list to which the reporting member could not open a new connection.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct FailedDial {
+    /// The member that is listed with the URL.
+    pub member_id: String,
+    pub url: String,
+    pub error: String,
 }
 
 /// An election that the reporting member has seen.

@@ -259,9 +259,7 @@ impl Server {
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
         server.start_member_tasks(settings, &context);
         if server.node.has_replica_flag() && !server.node.is_replica() {
-            warn!(
-                "--replica has no effect, because this member is a voter; it was promoted, forced or restored from a snapshot"
-            );
+            warn!("--replica has no effect, because this member is a voter; it was promoted or forced");
         }
         info!("ready to serve client requests");
         server.open(settings, &mut clients);
@@ -300,10 +298,8 @@ impl Server {
                 .prefix_quotas
                 .get_or_init(|| Arc::new(PrefixQuotas::new(rules.clone())));
         }
-        let reporter = node.clone();
-        let report = move |expiry| reporter.report_certificate_expiry(expiry);
         let certificates = endpoints.certificates();
-        let monitor = certificates.monitor(&config.security, bound.acceptor, transport.clone(), report);
+        let monitor = certificates.monitor(&config.security, bound.acceptor, transport.clone(), node.clone());
         endpoints.export_services(Services {
             budget: context.budget.clone(),
             fairness: context.shared.fairness.clone(),

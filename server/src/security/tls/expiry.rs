@@ -1,4 +1,4 @@
-//! [`Certificates`]: when the certificates and CAs that a member uses expire.
+//! [`Certificates`]: when the certificates and CAs that a member uses expire, and which flaws their files have.
 //!
 //! It reads the values that handshakes use, and not the files. So a replacement that cannot be loaded does not hide
 //! the expiry of the certificate that stays in use.
@@ -6,11 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_raft::node::Node;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 
 use super::Acceptor;
 use super::certificate::parse;
+use super::flaws::{Flaw, FlawFilter, Inspection, Listed};
 use super::peers::PeerTransport;
 use crate::base::blocking::spawn_blocking;
 use crate::base::clock::wall_time;
@@ -99,27 +101,32 @@ fn first(flag: &'static str, all: &[Validity], counts: impl Fn(&Validity) -> boo
     })
 }
 
-/// The expiries of a member's certificate files, as of the last check. Cheap to clone.
+/// The expiries and the flaws of a member's certificate files, as of the last check. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Certificates(Arc<Mutex<Vec<Expiry>>>);
+pub(crate) struct Certificates(Arc<Mutex<(Vec<Expiry>, Vec<Flaw>)>>);
 
 impl Certificates {
     /// Returns one expiry for each file in use, at most 5, the earliest first.
     pub(crate) fn expiries(&self) -> Vec<Expiry> {
-        self.0.lock().clone()
+        self.0.lock().0.clone()
     }
 
-    /// Returns the endless future that keeps the expiries current, and passes the earliest to `report`. A check also
+    /// Returns what would break at the next restart, with at most two flaws for each flag.
+    pub(crate) fn flaws(&self) -> Vec<Flaw> {
+        self.0.lock().1.clone()
+    }
+
+    /// Returns the endless future that keeps the results current, and passes the earliest expiry to `node`. A check also
     /// reloads the files that have changed, so a rotation shows on a listener without new connections.
     ///
     /// `clients` serves the client and metrics listeners, if any of them has TLS.
-    pub(crate) fn monitor<R: Fn(Option<i64>)>(
+    pub(crate) fn monitor(
         &self,
         security: &Security,
         clients: Option<Acceptor>,
         peers: Arc<PeerTransport>,
-        report: R,
-    ) -> impl Future<Output = ()> + use<R> {
+        node: Node,
+    ) -> impl Future<Output = ()> + use<> {
         let (this, security) = (self.clone(), security.clone());
         let sources = Arc::new(Sources {
             security,
@@ -127,11 +134,12 @@ impl Certificates {
             peers,
         });
         async move {
+            let mut filter = FlawFilter::default();
             loop {
-                let sources = sources.clone();
-                if let Ok(expiries) = spawn_blocking(move || sources.check()).await {
-                    report(expiries.first().map(|expiry| expiry.not_after));
-                    *this.0.lock() = expiries;
+                let (sources, listed) = (sources.clone(), Listed::of(&node));
+                if let Ok((expiries, inspection)) = spawn_blocking(move || sources.inspect(&listed)).await {
+                    node.report_certificate_expiry(expiries.first().map(|expiry| expiry.not_after));
+                    *this.0.lock() = (expiries, filter.pass(inspection));
                 }
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
@@ -162,6 +170,20 @@ struct Sources {
 }
 
 impl Sources {
+    /// Returns the expiries, and what else is wrong with the files.
+    fn inspect(&self, listed: &Listed) -> (Vec<Expiry>, Inspection) {
+        let (expiries, now) = (self.check(), wall_time().as_secs().cast_signed());
+        let has_expired = (expiries.iter()).any(|it| it.flag.starts_with("peer-") && it.not_after <= now);
+        let inspection = Inspection::of(
+            &self.security,
+            self.clients.as_ref(),
+            &self.peers,
+            listed,
+            has_expired,
+        );
+        (expiries, inspection)
+    }
+
     fn check(&self) -> Vec<Expiry> {
         let now = wall_time().as_secs().cast_signed();
         let Security { client, peer, .. } = &self.security;

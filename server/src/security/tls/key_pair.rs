@@ -33,6 +33,16 @@ impl ReloadedPair {
     pub(super) fn chain(&self) -> Vec<Validity> {
         Validity::of_all(&self.0.current().cert)
     }
+
+    /// Returns the same chain in DER.
+    pub(super) fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        self.0.current().cert.clone()
+    }
+
+    /// Returns why the present files cannot be loaded.
+    pub(super) fn load_error(&self) -> Option<String> {
+        self.0.load_error()
+    }
 }
 
 /// Unlike `CertifiedKey::from_der`, this does not require a certificate that webpki can parse.

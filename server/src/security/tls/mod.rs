@@ -6,12 +6,13 @@
 //! Every handshake verifies the whole chain at the current time. `trust.rs` decides: it gives webpki the copies
 //! that `normalize.rs` makes, and adds the checks of `issuer.rs`, `constraints.rs` and `revocation.rs`. `san.rs`
 //! matches a certificate to a host name or to the remote address, and `name.rs` decodes its subject. `expiry.rs`
-//! reports when the member's own certificates and CAs expire.
+//! reports when the member's own certificates and CAs expire, and `flaws.rs` whether a restart would work with them.
 
 mod bundle;
 mod certificate;
 mod constraints;
 pub(crate) mod expiry;
+mod flaws;
 mod issuer;
 mod key_pair;
 mod name;
@@ -45,6 +46,7 @@ use tokio_rustls::server::TlsStream;
 
 pub(crate) use self::expiry::{Certificates, Expiry};
 use self::expiry::{InUse, Validity};
+pub(crate) use self::flaws::{Flaw, FlawKind};
 use self::key_pair::ReloadedPair;
 pub(crate) use self::name::common_name_in;
 // Also the path of release 0.1.0.
@@ -118,6 +120,11 @@ impl Acceptor {
             chain: self.pair.chain(),
             bundle: self.config.current().bundle.clone(),
         }
+    }
+
+    /// Returns why the present files of the key pair, and of the CA bundle, cannot be loaded.
+    fn load_errors(&self) -> [Option<String>; 2] {
+        [self.pair.load_error(), self.config.load_error()]
     }
 
     /// As [`Self::accept`]. If the client presents a certificate, it must also name `address`.

@@ -121,6 +121,30 @@ impl PeerTransport {
         };
         [accepting.unwrap_or_default(), dialing]
     }
+
+    /// Returns why the present files of the key pair and of the CA bundle cannot be loaded, in the order of [`Self::in_use`].
+    pub(super) fn load_errors(&self) -> [[Option<String>; 2]; 2] {
+        let accepting = self.site.as_ref().map(|site| site.acceptor.load_errors());
+        let pair = self.dialing_pair.as_ref().and_then(|pair| pair.load_error());
+        [accepting.unwrap_or_default(), [pair, self.dialing.load_error()]]
+    }
+
+    /// Verifies this member's certificate as a peer with the same settings would that dials `urls`, of which one must pass.
+    /// Returns `None` if such a peer needs no certificate, or if there is no verdict.
+    pub(super) fn verify_as_server(&self, urls: &[Url]) -> Option<Result<(), String>> {
+        let site = self.site.as_ref().filter(|_| urls.iter().all(Url::is_tls))?;
+        let chain = site.acceptor.pair.certificates();
+        let names = urls.iter().filter_map(|url| server_name(url).ok());
+        let verdicts = names.filter_map(|name| self.trust.verify(&Presented::new(Some(&chain), Some(name))));
+        verdicts.min_by_key(Result::is_err)
+    }
+
+    /// Verifies the certificate with which this member dials, as a peer with the same settings would. The source address is not
+    /// checked, because only that peer knows it.
+    pub(super) fn verify_as_client(&self) -> Option<Result<(), String>> {
+        let chain = self.dialing_pair.as_ref()?.certificates();
+        self.trust.verify(&Presented::new(Some(&chain), None))
+    }
 }
 
 fn client_config(

@@ -99,6 +99,12 @@ impl PeerTrust {
         Reloaded::open("trust of open peer connections", files, load).map(|trust| Self(Arc::new(trust)))
     }
 
+    /// Verifies `chain` against the present files. Returns `None` while one of them is unusable.
+    pub(super) fn verify(&self, chain: &Presented) -> Option<Result<(), String>> {
+        let verdict = (*self.0.current()).as_ref()?.verify(chain);
+        Some(verdict.map_err(|error| in_plain_words(io::Error::other(error)).to_string()))
+    }
+
     /// Returns `reader`, which fails once `peer` is no longer trusted.
     pub(super) fn guard(&self, reader: Reader, peer: Presented) -> Reader {
         Box::new(Guarded {

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Changes whenever the contents of a file do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +45,8 @@ struct State<T> {
     loaded: Vec<FileSign>,
     /// The files as they were when a failure was last logged.
     failed: Vec<FileSign>,
+    /// Why the newest attempt to load the files has failed.
+    error: Option<String>,
 }
 
 impl<T> Reloaded<T> {
@@ -60,6 +62,7 @@ impl<T> Reloaded<T> {
             value: Arc::new(load()?),
             loaded,
             failed: Vec::new(),
+            error: None,
         };
         Ok(Self {
             what,
@@ -72,8 +75,19 @@ impl<T> Reloaded<T> {
     /// The newest value that could be loaded. Costs one `stat` per file. A failed load is retried at each call,
     /// because its cause may be transient, and is logged once.
     pub(super) fn current(&self) -> Arc<T> {
+        self.refresh().value.clone()
+    }
+
+    /// Returns why the files cannot be loaded as they are now. It costs as much as [`Self::current`].
+    pub(super) fn load_error(&self) -> Option<String> {
+        self.refresh().error.clone()
+    }
+
+    /// Loads the files if they have changed, and returns the state.
+    fn refresh(&self) -> MutexGuard<'_, State<T>> {
         let (what, signs) = (self.what, signs(&self.files));
         let mut state = self.state.lock();
+        state.error = None;
         if state.loaded != signs {
             match (self.load)() {
                 Ok(value) => {
@@ -86,12 +100,12 @@ impl<T> Reloaded<T> {
                         error,
                         "failed to reload the {what}; the previous one stays in use"
                     );
-                    state.failed = signs;
+                    (state.failed, state.error) = (signs, Some(error));
                 }
-                Err(_) => {}
+                Err(error) => state.error = Some(error),
             }
         }
-        state.value.clone()
+        state
     }
 }
 

@@ -1,0 +1,128 @@
+//! The findings from the members' test dials: faults that standing connections hide until a member restarts. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kelson_raft::error::shell_word;
+
+use super::cause::Cause;
+use super::finding::Finding;
+use super::finding::Severity::{Advice, Fault};
+use super::sides::Side;
+use crate::frontend::status_page::report::{FailedDial, Report};
+
+/// A failed test dial, with the report of the member that has made it.
+type Failure<'r> = (&'r Report, &'r FailedDial);
+
+/// Returns one finding for each member at fault. The members in `cut_off` already have a finding about their links.
+pub(super) fn findings(side: &Side<'_>, cut_off: &BTreeSet<String>) -> Vec<Finding> {
+    let mut failures: Vec<Failure<'_>> = (side.reports.iter())
+        .flat_map(|report| {
+            report
+                .failed_dials
+                .iter()
+                .flatten()
+                .map(move |dial| (*report, dial))
+        })
+        .filter(|failure| !is_explained(side, cut_off, *failure))
+        .collect();
+    let mut findings = Vec::new();
+    // A member that alone fails to dial several others is at fault itself.
+    for report in &side.reports {
+        let (own, others): (Vec<Failure<'_>>, Vec<Failure<'_>>) = failures
+            .iter()
+            .partition(|(from, _)| from.member_id == report.member_id);
+        let targets: BTreeSet<_> = own.iter().map(|(_, dial)| &dial.member_id).collect();
+        let is_alone = others.iter().all(|(_, dial)| !targets.contains(&dial.member_id));
+        if targets.len() > 1 && is_alone && side.reports.len() > 1 {
+            findings.push(of_dialer(own[0]));
+            failures = others;
+            // A bad certificate fails in both directions, and is still one fault.
+            failures.retain(|(_, dial)| dial.member_id != report.member_id);
+        }
+    }
+    let mut by_target = BTreeMap::<&str, Vec<Failure<'_>>>::new();
+    for failure in failures {
+        by_target.entry(&failure.1.member_id).or_default().push(failure);
+    }
+    findings.extend(by_target.values().map(|failures| of_target(side, failures)));
+    findings
+}
+
+/// Whether another finding covers the failure: one about the link, or about the certificate of either end.
+fn is_explained(side: &Side<'_>, cut_off: &BTreeSet<String>, (from, dial): Failure<'_>) -> bool {
+    let ends = [&from.member_id, &dial.member_id];
+    let reports = || ends.iter().filter_map(|id| side.report_of(id));
+    let is_down = reports()
+        .flat_map(|report| &report.members)
+        .any(|member| ends.contains(&&member.id) && !member.is_connected);
+    let has_bad_certificate = reports().flat_map(|report| &report.problems).any(|problem| {
+        let is_of_an_end = problem.member_id.as_ref().is_some_and(|id| ends.contains(&id));
+        is_of_an_end
+            && (problem.kind == "refused_certificate" || problem.kind == "certificate" && problem.is_critical)
+    });
+    let is_of_tls = matches!(
+        Cause::of(&dial.error),
+        Cause::Certificate | Cause::Tls | Cause::Closed
+    );
+    is_down || ends.iter().any(|id| cut_off.contains(*id)) || has_bad_certificate && is_of_tls
+}
+
+/// Returns the cause of `failure` as a clause with its error, and the remedy.
+fn explain((from, dial): Failure<'_>) -> (String, &'static str) {
+    let (why, remedy) = Cause::of(&dial.error).explain(true);
+    let (dialer, dialed) = (from.name_of(&from.member_id), from.name_of(&dial.member_id));
+    (format!("{why} ({dialer} dials {dialed}: {})", dial.error), remedy)
+}
+
+fn of_dialer(failure: Failure<'_>) -> Finding {
+    let (id, (why, remedy)) = (&failure.0.member_id, explain(failure));
+    let text = format!(
+        "Member {} cannot open new connections to its peers, and would not return after a restart: {why}.",
+        failure.0.name_of(id)
+    );
+    Finding::new(Fault, "new_connections", Some(id), text, remedy)
+}
+
+/// Returns the finding about the member that all `failures` have dialed.
+fn of_target(side: &Side<'_>, failures: &[Failure<'_>]) -> Finding {
+    let (
+        from,
+        FailedDial {
+            member_id: id, url, ..
+        },
+    ) = failures[0];
+    let (name, (why, remedy)) = (from.name_of(id), explain(failures[0]));
+    let listed = from.members.iter().find(|member| member.id == *id);
+    let listed_count = listed.map_or(1, |member| member.peer_urls.len());
+    // Another of its URLs may work, and a single member needs none until the cluster grows.
+    let fails_at_all = |dialer: &Report| {
+        let own = failures
+            .iter()
+            .filter(|(from, _)| from.member_id == dialer.member_id);
+        dialer.member_id != *id && own.count() >= listed_count
+    };
+    let severity = match failures.iter().any(|(dialer, _)| fails_at_all(dialer)) {
+        true => Fault,
+        false => Advice,
+    };
+
+    let advertised = side
+        .report_of(id)
+        .map_or(&[][..], |own| &own.advertised_peer_urls);
+    // A TLS error shows that something still listens at the URL.
+    let is_of_tls = matches!(Cause::of(&failures[0].1.error), Cause::Certificate | Cause::Tls);
+    if advertised.is_empty() || advertised.contains(url) || is_of_tls {
+        let text = format!(
+            "Member {name} takes no new connection at its peer URL {url}, which the open ones hide until a restart: {why}."
+        );
+        return Finding::new(severity, "new_connections", Some(id), text, remedy);
+    }
+    let advertised = advertised.join(",");
+    let text = format!("Member {name} advertises {advertised}, but the member list has {url}, where {why}.");
+    let remedy = format!(
+        "If it has moved, run `etcdctl member update {id} --peer-urls={}` before another member restarts. Otherwise make it \
+         reachable at the listed URL.",
+        shell_word(&advertised)
+    );
+    Finding::new(severity, "peer_url", Some(id), text, &remedy)
+}
