@@ -217,9 +217,15 @@ async fn back_up_and_restore() {
         tries.push((revision, client.keys_at(0).await));
     }
     let mut seen = client.delete_prefix("/registry/").await;
+    // The production guide exports the endpoints of all members.
+    let endpoints = members
+        .each_ref()
+        .map(|member| member.client_url.as_str())
+        .join(",");
+    let block = runbook.page.block("Restore to a revision 1");
     assert!(
         runbook
-            .run("Restore to a revision 1", &members[..1])
+            .run_block(&format!("ETCDCTL_ENDPOINTS={endpoints}\n{block}"), &members[..1])
             .contains(&format!("{seen}\tDELETE"))
     );
     for (revision, wanted) in tries {

@@ -1,6 +1,7 @@
 //! `--force-new-cluster` after the permanent loss of a quorum.
 
 use kelson_launcher::membership::ids;
+use kelson_launcher::{Page, command};
 
 use crate::cluster::load::{Load, Route, fresh_writers};
 use crate::cluster::members::Members;
@@ -77,4 +78,38 @@ async fn a_copy_that_is_forced_at_another_address_says_how_to_update_its_peer_ur
     cluster.spawn(1);
     let remedy = format!("etcdctl member update {id:x} --peer-urls={}", cluster[1].peer_url);
     assert_eq!(cluster.wait_for_line(1, WARNING).await["remedy"], remedy);
+}
+
+/// The steps are those of "Force a survivor again" in `docs/recovery.md`.
+#[tokio::test]
+async fn a_survivor_is_forced_a_second_time_once_its_mark_is_deleted() {
+    let mut cluster = Members::start_single(&["--force-new-cluster"]).await;
+    cluster.set_flag(1, "force-new-cluster", "false");
+    cluster.add(0, 1).await;
+    cluster.start_voter(1).await;
+    cluster.client(0).put("k", "v").await;
+    let page = Page::new(include_str!("../../../docs/recovery.md"), "sh");
+    let block = page.block("Force a survivor again 1");
+    let block = block.replace("/var/lib/kelson", &cluster.data(0).display().to_string());
+    let delete_mark = || assert!(command("sh").args(["-ec", &block]).status().unwrap().success());
+    let restart_is_refused = async |cluster: &mut Members, reason: &str| {
+        cluster.spawn(0);
+        assert_eq!(cluster[0].ended().await.code(), Some(1));
+        let log = cluster.log(0);
+        let last = log.lines().last().unwrap_or_default();
+        assert!(last.contains(reason), "{last}");
+    };
+
+    // Without the mark, a running member still prevents the force.
+    cluster.kill(0);
+    delete_mark();
+    restart_is_refused(&mut cluster, "quorum").await;
+    cluster.kill(1);
+    restart_is_refused(&mut cluster, "still set from this member's previous start").await;
+
+    delete_mark();
+    cluster.spawn(0);
+    cluster.wait_until_healthy().await;
+    assert_eq!(cluster.client(0).get("k").await.unwrap().value, "v");
+    assert_eq!(cluster.client(0).member_list().await.members.len(), 1);
 }

@@ -183,6 +183,7 @@ def lose_the_quorum(site: Site) -> None:
     for machine in lost:
         machine.run("systemctl start --no-block kelson")
     site.fails("etcdctl put /app/empty-cluster 1")
+    site.follow("Force a survivor again 1", survivor)
     site.follow("The quorum is lost 2", survivor)
     site.put("alone")
     for machine in lost:
