@@ -214,6 +214,7 @@ impl Member {
 async fn a_copy_is_refused_while_the_original_responds_and_while_it_restarts() {
     let (informant, original, connected) = connected_pair().await;
     let copy = original.successor();
+    let restarted_copy = copy.successor();
     let refusal = informant.hears(&copy).await.unwrap_err();
     assert!(refusal.contains("already runs elsewhere"), "{refusal}");
     informant.hears(&original).await.unwrap();
@@ -221,7 +222,7 @@ async fn a_copy_is_refused_while_the_original_responds_and_while_it_restarts() {
 
     *connected.0.lock() = None;
     informant.hears(&copy).await.unwrap_err();
-    informant.hears(&copy.successor()).await.unwrap_err();
+    informant.hears(&restarted_copy).await.unwrap_err();
     informant.hears(&original.successor()).await.unwrap();
 }
 

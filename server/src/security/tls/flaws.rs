@@ -175,7 +175,7 @@ mod tests {
     /// Returns the number of reported flaws after each check, in which the certificate is accepted (`+`) or refused (`-`).
     fn reported(verdicts: &str) -> String {
         let mut filter = FlawFilter::default();
-        let check = |verdict| {
+        let check = |verdict: char| {
             let mut inspection = Inspection::default();
             let verdict = if verdict == '+' {
                 Ok(())
