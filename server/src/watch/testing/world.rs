@@ -616,7 +616,7 @@ impl Watching {
         }
         assert!(covered >= last, "header {header} is below its event {last}");
         self.header = self.header.max(header);
-        self.next = covered + 1;
+        self.next = last + 1;
     }
 
     fn check_previous(&self, event: &mvccpb::Event, store: &Chronicle) {
