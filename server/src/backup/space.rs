@@ -14,10 +14,9 @@ use crate::config::Config;
 /// when its disk is full.
 const MARGIN_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// Returns the bytes that an unprivileged process may still write to the file system of `path`.
+/// Returns the bytes that this process can still write to the file system of `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
-    let stats = rustix::fs::statvfs(path)?;
-    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    Ok(RealDisk::new().space(path)?.free_bytes)
 }
 
 /// Returns the directories of a member's data and WAL.

@@ -13,22 +13,34 @@ use tonic::{Code, Status};
 
 use crate::cluster::settings::kelson;
 
-/// A member whose data directory is on a tmpfs of 128 MiB with 200 inodes.
+/// A member whose data directory is on a file system of its own.
 struct Fixture {
     member: Member,
-    /// Keeps the tmpfs mounted in a namespace of its own, until its input is closed.
+    /// Keeps the file system mounted in a namespace of its own, until its input is closed.
     mounter: Child,
+    /// Whether that is a user namespace too.
+    is_rootless: bool,
     scratch: tempfile::TempDir,
 }
 
 impl Fixture {
+    /// Starts a member on a tmpfs of 128 MiB with 200 inodes.
     async fn new() -> Option<Self> {
+        let mut fixture = Self::mount(true, r#"mount -t tmpfs -o size=128m,nr_inodes=200 none "$0""#)?;
+        fixture.start().await;
+        Some(fixture)
+    }
+
+    /// Runs the shell command `mount`, which gets the mount point as `$0`.
+    fn mount(is_rootless: bool, mount: &str) -> Option<Self> {
         let scratch = tempfile::tempdir().expect("scratch space");
         let volume = scratch.path().join("volume");
         fs::create_dir(&volume).expect("scratch space");
-        let script = r#"mount -t tmpfs -o size=128m,nr_inodes=200 none "$0" && echo && exec cat"#;
+        let script = format!("{mount} && echo && exec cat");
         let mut unshare = Command::new("unshare");
-        unshare.args(["-rm", "sh", "-c", script]).arg(&volume);
+        unshare
+            .args([if is_rootless { "-rm" } else { "-m" }, "sh", "-c", &script])
+            .arg(&volume);
         let mut mounter = unshare
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -37,24 +49,20 @@ impl Fixture {
         mounter.stdout.take()?.read_exact(&mut [0]).ok()?;
         let mut member = Member::new(scratch.path(), "m", &[]);
         member.data_dir = volume.join("data");
-        let mut fixture = Self {
+        Some(Self {
             member,
             mounter,
+            is_rootless,
             scratch,
-        };
-        fixture.start().await;
-        Some(fixture)
+        })
     }
 
     async fn start(&mut self) {
         let mut enter = command("nsenter");
-        enter.args([
-            "-U",
-            "-m",
-            "--preserve-credentials",
-            "-t",
-            &self.mounter.id().to_string(),
-        ]);
+        if self.is_rootless {
+            enter.args(["-U", "--preserve-credentials"]);
+        }
+        enter.args(["-m", "-t", &self.mounter.id().to_string()]);
         self.member.start_with(enter.arg(kelson()));
         self.member.ready().await;
     }
@@ -190,5 +198,28 @@ async fn the_log_and_the_doctor_warn_of_the_size_and_of_the_last_inodes() {
             String::from_utf8_lossy(&doctor.unwrap().stdout).contains(warning)
         })
         .await;
+    }
+}
+
+#[tokio::test]
+async fn root_takes_puts_while_only_the_blocks_that_ext4_reserves_for_it_are_free() {
+    let mount = r#"mkfs.ext4 -q -m 40 "$0.img" 512M >&2 && mount -o loop,noinit_itable "$0.img" "$0""#;
+    let Some(mut fixture) = Fixture::mount(false, mount) else {
+        // Not `skip`, because the ordinary checks do not run as root.
+        return eprintln!("not run: this needs root, mkfs.ext4 and a loop device");
+    };
+    let filler = File::create(fixture.path("filler")).unwrap();
+    let space = || rustix::fs::fstatvfs(&filler).unwrap();
+    let unreserved = space().f_bavail * space().f_frsize;
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, unreserved).unwrap();
+    fixture.start().await;
+    assert_eq!(space().f_bavail, 0);
+    eventually("the reserved blocks in the metric", async || {
+        let free = fixture.member.metric("kelson_disk_free_bytes").await;
+        (64 << 20..space().f_bfree * space().f_frsize).contains(&free)
+    })
+    .await;
+    for number in 0..12 {
+        write(&fixture.member.client(), number).await.unwrap();
     }
 }

@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskSpace {
-    /// Bytes that an unprivileged process may still write.
+    /// Bytes that this process can still write. They include the blocks that ext4 reserves for root, if the process may use those.
     pub free_bytes: u64,
     /// The size of the file system, in bytes.
     pub total_bytes: u64,

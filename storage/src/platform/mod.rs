@@ -53,6 +53,11 @@ pub(crate) trait Platform {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Returns the blocks that this process can still write on the file system with this `device` number and these `stats`.
+    fn writable_blocks(&self, _device: u64, stats: &rustix::fs::StatVfs) -> u64 {
+        stats.f_bavail
+    }
+
     /// Frees the blocks of `bytes` from `offset` on, or fails with [`io::ErrorKind::Unsupported`].
     fn make_hole(&self, _file: &File, _offset: u64, _bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

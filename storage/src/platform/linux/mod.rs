@@ -3,6 +3,7 @@
 mod extents;
 mod other_handles;
 mod page_cache;
+mod reserved_blocks;
 mod scheduler;
 mod write_back;
 
@@ -28,6 +29,10 @@ impl Platform for Linux {
 
     fn allocate(&self, file: &File, length: u64) -> io::Result<()> {
         extents::allocate(file, length)
+    }
+
+    fn writable_blocks(&self, device: u64, stats: &rustix::fs::StatVfs) -> u64 {
+        reserved_blocks::writable_blocks(device, stats)
     }
 
     fn make_hole(&self, file: &File, offset: u64, bytes: u64) -> io::Result<()> {
