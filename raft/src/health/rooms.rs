@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kelson_storage::disk::DiskSpace;
 use tokio::time::Instant;
 
 use super::Health;
@@ -33,6 +34,7 @@ impl Health {
             Some(Room {
                 pressure: report.space_pressure(),
                 bytes: report.room_bytes,
+                reserve_bytes: DiskSpace::new(0, report.total_bytes).reserve_bytes(),
             })
         };
         (is_voter, voters.into_iter().map(room_of).collect())
@@ -58,6 +60,7 @@ fn relayed_room(leader: &Report, voter: u64) -> Option<Room> {
         return Some(Room {
             pressure: short.pressure(),
             bytes: Some(short.room_bytes),
+            reserve_bytes: 0,
         });
     }
     (leader.links.contains(&voter) || leader.dials_only.contains(&voter)).then(Room::default)

@@ -245,6 +245,7 @@ async fn the_leader_relays_a_lack_of_space_for_as_long_as_it_lasts() {
     let room = |pressure, bytes| Room {
         pressure,
         bytes: Some(bytes),
+        reserve_bytes: 0,
     };
     let (full, ample) = (room(Pressure::Full, 5), room(Pressure::None, 1 << 40));
     for (own, relayed) in [(full, full), (ample, Room::default())] {

@@ -65,6 +65,8 @@ pub(crate) struct Room {
     pub(crate) pressure: Pressure,
     /// Bytes that it can write without giving up anything; `None` if that is unknown.
     pub(crate) bytes: Option<u64>,
+    /// The [reserve](DiskSpace::reserve_bytes) of its volume, or 0 if that is unknown.
+    pub(crate) reserve_bytes: u64,
 }
 
 /// The long reads that a compaction waits for. They count as one reader, because no row is deleted while any of them remains.
@@ -226,6 +228,7 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     // Paced writes approach this bound. It lies within the reserve, so that they are refused instead of slowing down for ever.
     let writable = free.saturating_sub(facts.pending_bytes + reserve / 2);
     decision.room.bytes = Some(writable.min(log_room));
+    decision.room.reserve_bytes = reserve;
     decision.intake_bytes = Some(intake_bytes(facts, free.saturating_sub(reserve / 8)));
 
     let without_log = free
@@ -276,26 +279,24 @@ fn intake_bytes(facts: &Facts, database_bytes: u64) -> u64 {
 /// Adds to `decision` what the cluster must do so that a quorum of its voters keeps running.
 fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     let own = facts.is_voter.then_some(decision.room);
-    let reachable: Vec<Room> = facts.other_voters.iter().flatten().copied().chain(own).collect();
+    let mut reachable: Vec<Room> = facts.other_voters.iter().flatten().copied().chain(own).collect();
     let voters = facts.other_voters.len() + usize::from(facts.is_voter);
     let quorum = voters / 2 + 1;
     let Some(dispensable) = reachable.len().checked_sub(quorum) else {
         return;
     };
+    reachable.sort_by_key(|room| room.bytes.unwrap_or(u64::MAX));
     let under = |pressure| reachable.iter().filter(|room| room.pressure >= pressure).count();
-    let mut free: Vec<u64> = reachable
-        .iter()
-        .map(|room| room.bytes.unwrap_or(u64::MAX))
-        .collect();
-    free.sort_unstable();
-    let free = free[dispensable];
+    // The fullest voter of the quorum that has the most space.
+    let needed = reachable[dispensable];
+    let free = needed.bytes.unwrap_or(u64::MAX);
 
     // An unreachable voter may only be restarting, so it counts as lost only beside a disk that is about to be full.
     let is_short = under(Pressure::Short) > voters - quorum || under(Pressure::Critical) > dispensable;
     let history = facts.data.history_bytes();
     let is_worth_it = history >= free / 3 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
-    // A few old revisions free nothing on a volume that something else has filled.
-    let can_help = history > facts.data_volume.map_or(0, |volume| volume.reserve_bytes() / 32);
+    // On a volume that something else has filled, puts would be refused even without the history.
+    let can_help = free.saturating_add(facts.on_disk(history)) >= needed.reserve_bytes && history > 0;
     let costs_quorum = |pressure| {
         let full = under(pressure);
         full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN)
@@ -322,6 +323,15 @@ fn judge_quota(facts: &Facts, quota_bytes: u64, decision: &mut Decision) {
     // Under an alarm no put succeeds, so any history goes if that may be enough to clear it.
     let may_clear_alarm = data.has_alarm && lacks_room && !reaches(data.live_bytes.0, QUOTA_ROOM_PERCENT);
     decision.cluster.history_fills_quota = prevents_alarm || may_clear_alarm;
+}
+
+impl Facts {
+    /// Returns about how much disk space the rows take that count as `quota_bytes`. It is less if they are compressed.
+    fn on_disk(&self, quota_bytes: u64) -> u64 {
+        let stored = u128::from(self.used_bytes + self.pending_bytes);
+        let share = u128::from(quota_bytes) * stored / u128::from(self.data.in_use_bytes.max(1));
+        u64::try_from(share).unwrap_or(u64::MAX).min(quota_bytes)
+    }
 }
 
 impl Data {

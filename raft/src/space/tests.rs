@@ -73,6 +73,8 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         ([20, 10, 0, 3, 2], "log puts"),
         ([30, 6, 0, 3, 2], "large-puts"),
         ([120, 30, 0, 200, 20], "history"),
+        ([10, 2, 0, 99, 2], "puts"),
+        ([10, 2, 0, 100, 2], "history puts"),
     ] {
         assert_eq!(given_up(&member(sizes)), expected, "{sizes:?}");
     }
@@ -107,6 +109,15 @@ fn space_that_comes_back_or_is_unknown_costs_nothing() {
 }
 
 #[test]
+fn history_that_takes_little_disk_space_stays() {
+    let compressed = Facts {
+        used_bytes: 60,
+        ..member([10, 2, 0, 600, 100])
+    };
+    assert_eq!(given_up(&compressed), "puts");
+}
+
+#[test]
 fn the_log_makes_room_for_what_the_database_has_yet_to_write() {
     let facts = Facts {
         pending_bytes: 300,
@@ -135,6 +146,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         Some(Room {
             pressure,
             bytes: Some(bytes),
+            reserve_bytes: 100,
         })
     };
     let (ample, short, full) = (
