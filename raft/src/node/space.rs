@@ -210,7 +210,7 @@ impl SpaceKeeper {
             pending_bytes: self.log.bytes_after(checkpoint),
             is_rewriting: was_rewriting || self.storage.is_rewriting(),
             data,
-            pinned_bytes: self.holds.pinned_bytes(usage),
+            pinned: self.holds.pinned(usage),
             long_reads: ReadWait::follow(read_wait, self.store.waiting_compaction(), usage, data),
             is_voter,
             other_voters,
@@ -230,7 +230,7 @@ impl SpaceKeeper {
         if decision.gives_up_oldest_hold
             && let Some(reader) = self.holds.give_up_oldest()
         {
-            let pinned_bytes = facts.pinned_bytes;
+            let pinned_bytes = facts.pinned.bytes;
             tracing::warn!(
                 reader,
                 pinned_bytes,

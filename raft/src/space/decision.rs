@@ -14,6 +14,8 @@ use std::time::Duration;
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::mutant;
 
+use super::holds::Pinned;
+
 /// Share of the quota below which there is room, in percent: so far below it that the next put does not raise the alarm again.
 pub const QUOTA_ROOM_PERCENT: u64 = 90;
 /// Share of the quota from which history is discarded, in percent. The rest is room for the writes that arrive meanwhile.
@@ -114,8 +116,7 @@ pub(crate) struct Facts {
     /// Whether a rewrite has a second copy of the database. It abandons the copy before the disk is full.
     pub(crate) is_rewriting: bool,
     pub(crate) data: Data,
-    /// Bytes that the oldest pinned checkpoint keeps alive. They include what newer ones keep.
-    pub(crate) pinned_bytes: u64,
+    pub(crate) pinned: Pinned,
     pub(crate) long_reads: Option<LongReads>,
     pub(crate) is_voter: bool,
     /// The report of each other voter; `None` for one that is unreachable or far behind.
@@ -235,13 +236,15 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
         .saturating_add(shared_log)
         .saturating_sub(facts.pending_bytes);
     let keeps_too_much = |bytes| bytes > allowance(volume, without_log.saturating_add(bytes));
-    decision.gives_up_oldest_hold = keeps_too_much(facts.pinned_bytes);
     decision.gives_up_long_reads = facts
         .long_reads
         .is_some_and(|reads| keeps_too_much(reads.disk_bytes));
 
-    let left = without_log.saturating_add(facts.pinned_bytes);
+    let left = without_log.saturating_add(facts.pinned.bytes);
     let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
+    // A reader that has caused no growth still goes if only its pages keep puts from being refused.
+    let spares_puts = without_log < reserve + smallest_log && left >= reserve + smallest_log;
+    decision.gives_up_oldest_hold = keeps_too_much(facts.pinned.growth_bytes) || spares_puts;
     // If other programs have taken most of the volume, the database is small and needs less than the reserve to keep running.
     // Small writes may use the difference. Large writes could fill the disk between two measurements.
     let own_bytes = free.saturating_add(facts.used_bytes + shared_log);

@@ -50,8 +50,40 @@ impl Hold {
 struct Holder {
     name: &'static str,
     token: Weak<CancellationToken>,
-    /// The pinned file, with the least overhead that it has had since.
+    /// The pinned file, with the least overhead and the least size that it has had since.
     baseline: FileUsage,
+}
+
+/// What the oldest reader costs. It includes the cost of the newer ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pinned {
+    /// Bytes that become free when the reader ends.
+    pub(crate) bytes: u64,
+    /// The part of `bytes` by which the database has grown on the disk since the reader began. Rows that a compaction deletes
+    /// meanwhile do not count, because they took their space before.
+    pub(crate) growth_bytes: u64,
+}
+
+/// Returns the cost of the readers with these `baselines`, oldest first, and lowers those to the database's present `usage`.
+fn cost<'a>(baselines: impl Iterator<Item = &'a mut FileUsage>, usage: FileUsage) -> Pinned {
+    // After a rewrite or a received snapshot, a reader keeps the whole replaced file, and the new file is the growth.
+    let (mut replaced_bytes, mut current) = (0, None);
+    for baseline in baselines {
+        if baseline.file_id == usage.file_id {
+            baseline.overhead_bytes = baseline.overhead_bytes.min(usage.overhead_bytes);
+            baseline.disk_bytes = baseline.disk_bytes.min(usage.disk_bytes);
+            current.get_or_insert(*baseline);
+        } else {
+            replaced_bytes = replaced_bytes.max(baseline.used_bytes);
+        }
+    }
+    let since = current.unwrap_or(usage);
+    let bytes = replaced_bytes + usage.overhead_bytes - since.overhead_bytes;
+    let size_before = if replaced_bytes > 0 { 0 } else { since.disk_bytes };
+    Pinned {
+        bytes,
+        growth_bytes: bytes.min(usage.disk_bytes - size_before),
+    }
 }
 
 /// The holds of one member. There is at most one for each peer, each backup in flight, and the archive.
@@ -81,21 +113,11 @@ impl Holds {
         hold
     }
 
-    /// Forgets the readers that have ended. Returns the bytes that the oldest remaining one keeps alive, given the database's
-    /// present `usage`.
-    pub(crate) fn pinned_bytes(&self, usage: FileUsage) -> u64 {
+    /// Forgets the readers that have ended. Returns the cost of the others, given the database's present `usage`.
+    pub(crate) fn pinned(&self, usage: FileUsage) -> Pinned {
         let mut holders = self.holders.lock();
         holders.retain(|holder| holder.token.strong_count() > 0);
-        // After a rewrite or a received snapshot, a reader keeps the whole replaced file.
-        let mut replaced_bytes = 0;
-        for Holder { baseline, .. } in holders.iter_mut() {
-            if baseline.file_id == usage.file_id {
-                baseline.overhead_bytes = baseline.overhead_bytes.min(usage.overhead_bytes);
-                return replaced_bytes + usage.overhead_bytes - baseline.overhead_bytes;
-            }
-            replaced_bytes = replaced_bytes.max(baseline.used_bytes);
-        }
-        replaced_bytes
+        cost(holders.iter_mut().map(|holder| &mut holder.baseline), usage)
     }
 
     /// Returns the bytes that clients have put since the process started. The cost of a hold grows with them.
@@ -115,5 +137,31 @@ impl Holds {
         let token = oldest.token.upgrade().filter(|token| !token.is_cancelled())?;
         token.cancel();
         Some(oldest.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn usage([file_id, disk_bytes, overhead_bytes]: [u64; 3]) -> FileUsage {
+        let mut usage = FileUsage::default();
+        (usage.file_id, usage.overhead_bytes) = (file_id as usize, overhead_bytes);
+        (usage.disk_bytes, usage.used_bytes) = (disk_bytes, disk_bytes);
+        usage
+    }
+
+    #[test]
+    fn a_reader_is_charged_only_for_the_growth_that_it_causes() {
+        // The file, its size and its overhead; then the pinned bytes and the growth.
+        for (now, expected, why) in [
+            ([1, 200, 190], [180, 0], "a compaction"),
+            ([1, 300, 10], [0, 0], "new keys"),
+            ([1, 300, 290], [280, 100], "overwrites and compactions"),
+            ([2, 20, 1], [200, 20], "a defragmentation"),
+        ] {
+            let pinned = cost([usage([1, 200, 10])].iter_mut(), usage(now));
+            assert_eq!([pinned.bytes, pinned.growth_bytes], expected, "{why}");
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kelson_storage::disk::DiskSpace;
 
 use super::decision::{Data, Facts, LongReads, Pressure, Room, decide};
+use super::holds::Pinned;
 
 /// Returns the facts of a single member whose volume holds these things. Other programs have filled the rest of it.
 fn member([free, log, pinned, history, live]: [u64; 5]) -> Facts {
@@ -15,7 +16,10 @@ fn member([free, log, pinned, history, live]: [u64; 5]) -> Facts {
         log_bytes: log,
         segment_bytes: 64,
         used_bytes: pinned + history + live,
-        pinned_bytes: pinned,
+        pinned: Pinned {
+            bytes: pinned,
+            growth_bytes: pinned,
+        },
         data: Data {
             in_use_bytes: history + live,
             live_bytes: (live, live),
@@ -106,6 +110,20 @@ fn space_that_comes_back_or_is_unknown_costs_nothing() {
         }),
         ""
     );
+}
+
+#[test]
+fn a_reader_that_has_caused_no_growth_goes_only_in_place_of_puts() {
+    for (free, pinned, expected) in [
+        (300, 900, ""),
+        (100, 900, ""),
+        (99, 900, "hold"),
+        (10, 20, "puts"),
+    ] {
+        let mut facts = member([free, 0, pinned, 0, 100]);
+        facts.pinned.growth_bytes = 0;
+        assert_eq!(given_up(&facts), expected, "{free} {pinned}");
+    }
 }
 
 #[test]

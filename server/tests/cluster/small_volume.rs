@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use kelson_launcher::client::put_leased;
 use kelson_launcher::{Client, Member, command, eventually, skip};
@@ -126,6 +127,33 @@ async fn a_backup_that_is_not_read_is_given_up_with_its_reason_and_the_next_one_
         .unwrap()
         .into_inner();
     while next.message().await.unwrap().is_some() {}
+}
+
+#[tokio::test]
+async fn a_backup_outlasts_a_compaction_that_takes_no_space() {
+    let Some(fixture) = Fixture::new().await else {
+        return skip(NEEDS);
+    };
+    let (client, mut revision) = (fixture.member.client(), 0);
+    for number in 0..72 {
+        revision = write(&client, number).await.unwrap();
+    }
+    let mut maintenance = Client::of(fixture.member.endpoint()).maintenance();
+    let mut backup = maintenance
+        .snapshot(pb::SnapshotRequest {})
+        .await
+        .unwrap()
+        .into_inner();
+    backup.message().await.unwrap();
+    // It pins 60 MiB that the compaction deletes, which is more than what is free.
+    let compaction = pb::CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client.kv().compact(compaction).await.unwrap();
+    // The member decides at least once in this time.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    while backup.message().await.unwrap().is_some() {}
 }
 
 #[tokio::test]

@@ -144,6 +144,8 @@ pub struct EncodingState {
 pub struct FileUsage {
     /// Differs between all database files that are open at the same time.
     pub file_id: usize,
+    /// Bytes that the file takes on the disk.
+    pub disk_bytes: u64,
     /// Bytes of the pages that are not free.
     pub used_bytes: u64,
     /// The part of `used_bytes` that holds no row: the trees' overhead, and replaced pages that are not free yet. It grows while
@@ -194,6 +196,7 @@ impl WriteState {
         Summary {
             usage: FileUsage {
                 file_id: Arc::as_ptr(&self.engine).addr(),
+                disk_bytes,
                 used_bytes,
                 overhead_bytes,
                 reusable_bytes: disk_bytes.saturating_sub(used_bytes + self.engine.file.unsynced_bytes()),
