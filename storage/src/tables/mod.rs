@@ -280,7 +280,7 @@ impl Tables {
             encoder: Encoder::load(&encoding, &stored)?,
         };
         let opened = Self::over(disk, engine, ledger, cache_bytes)?;
-        let bulk = BulkReader::of(&opened.writer.lock().engine.file)?;
+        let bulk = BulkReader::of(&opened.writer.lock().engine.file, cache_bytes)?;
         opened.publish(&opened.writer.lock(), bulk.map(Arc::new), true)?;
         Ok(opened)
     }
@@ -546,7 +546,7 @@ impl Tables {
         *self.summary.lock() = summary;
         writer.is_durable = durable;
         let bulk = if durable {
-            BulkReader::of(&writer.engine.file)?.map(Arc::new)
+            BulkReader::of(&writer.engine.file, self.cache_bytes)?.map(Arc::new)
         } else if only_appends {
             // An append leaves the pages of the last durable commit in place, so that commit's reader stays valid.
             self.newest().bulk.clone()

@@ -11,8 +11,9 @@
 //!
 //! A read that must not wait for the disk uses this reader even for one row, because redb cannot give up a read.
 //!
-//! `tree.rs` parses the pages of one table. `scan.rs` reads consecutive rows instead of chosen ones.
+//! `tree.rs` parses the pages of one table, and `kept.rs` caches some. `scan.rs` reads consecutive rows instead of chosen ones.
 
+mod kept;
 mod scan;
 mod tree;
 
@@ -35,6 +36,9 @@ use crate::tables::schema::row::{self, Entry, Row, Stored, Unfinished};
 /// Number of rows from which the records of one lookup share their buffers. Fewer would leave most of a buffer unused.
 const SHARED_BUFFER_ROWS_MIN: usize = 64;
 
+/// Bytes of redb's cache for each byte of leaves that a tree keeps on top of that. With the default cache, a tree keeps 682 leaves.
+const CACHE_BYTES_PER_KEPT_BYTE: usize = 4;
+
 /// A reader of the rows of one durable commit.
 ///
 /// Its user must hold a read transaction that keeps their pages from being reused: of that commit, or of a later one if rows
@@ -48,17 +52,18 @@ pub(crate) struct BulkReader {
 
 impl BulkReader {
     /// Returns a reader of the newest commit, which must be durable, or `None` if the table is empty or cannot be
-    /// parsed.
-    pub(in crate::tables) fn of(file: &Arc<BlockFile>) -> Result<Option<Self>, Fault> {
+    /// parsed. `cache_bytes` is the size of redb's cache.
+    pub(in crate::tables) fn of(file: &Arc<BlockFile>, cache_bytes: usize) -> Result<Option<Self>, Fault> {
+        let leaf_bytes = cache_bytes / CACHE_BYTES_PER_KEPT_BYTE;
         let Some(commit) = Commit::newest_durable(file)? else {
             return Ok(None);
         };
-        let Some(rows) = Tree::of(file, commit, REVISIONS.name())? else {
+        let Some(rows) = Tree::of(file, commit, REVISIONS.name(), leaf_bytes)? else {
             return Ok(None);
         };
         Ok(Some(Self {
             rows: Arc::new(rows),
-            pieces: Tree::of(file, commit, PIECES.name())?.map(Arc::new),
+            pieces: Tree::of(file, commit, PIECES.name(), leaf_bytes)?.map(Arc::new),
         }))
     }
 

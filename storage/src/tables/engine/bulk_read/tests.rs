@@ -288,3 +288,30 @@ fn a_short_lookup_in_a_small_database_reads_no_cached_page_again() {
     tables.look_up(&wanted, found).unwrap();
     assert_eq!(rows, Model::from_iter(model.into_iter().step_by(20)));
 }
+
+#[test]
+fn a_short_list_that_is_repeated_stops_reading_the_file() {
+    let disk = crate::testing::FaultyDisk::new();
+    crate::disk::Disk::create_directory(&disk, "/snap".as_ref()).unwrap();
+    // The tree keeps 256 leaves, and each row has a leaf for itself.
+    let tables = Tables::open(Arc::new(disk.clone()), "/snap/db".as_ref(), 4 << 20).unwrap();
+    let model: Model = (2..2_002)
+        .map(|main| (Revision::new(main, 0), row(main, 2_500)))
+        .collect();
+    write(&tables, &model, Vec::new(), true);
+    let reads_file = |list: u64, rows: u64| {
+        let revisions =
+            Vec::from_iter((0..rows).map(|place| Revision::new(2 + list + place * (2_000 / rows), 0)));
+        let before = disk.bytes_read();
+        assert_eq!(found(&tables.newest(), &revisions).len(), revisions.len());
+        disk.bytes_read() > before
+    };
+    assert!(reads_file(0, 2_000), "a long list displaces nothing");
+    for is_first in [true, false] {
+        assert!((0..6).all(|list| reads_file(list, 40) == is_first));
+    }
+    assert!(
+        (0..200).any(|_| !reads_file(7, 40)),
+        "a full cache follows the reads"
+    );
+}

@@ -1,23 +1,24 @@
 //! [`Tree`]: the pages of one redb table in a durable commit, read from the file and parsed.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-
+use super::kept::KeptPages;
 use crate::error::Fault;
 use crate::tables::block::file::BlockFile;
 use crate::tables::engine::format::{
-    BRANCH, BRANCH_HEAD_BYTES, CHECKSUM_BYTES, Commit, LEAF, LEAF_HEAD_BYTES, PAGE_BYTES, PAGE_NUMBER_BYTES,
-    PageNumber, Regions, VALUE_END_BYTES, entries_of, root_of_table, u32_at, u64_at,
+    BRANCH, BRANCH_HEAD_BYTES, CHECKSUM_BYTES, Commit, LEAF, LEAF_HEAD_BYTES, PAGE_NUMBER_BYTES, PageNumber,
+    Regions, VALUE_END_BYTES, entries_of, root_of_table, u32_at, u64_at,
 };
 
 /// A depth that no real tree reaches. It ends the descent if corrupt pages form a cycle.
 const LEVELS_MAX: usize = 16;
 
-/// Number of pages that a tree keeps for later lookups, which is 2 MiB. Leaves may take the first 25%.
-const KEPT_PAGES_MAX: usize = 512;
+/// Bytes of branch pages that a tree keeps for later lookups.
+const KEPT_BRANCH_BYTES: usize = 2 << 20;
+
+/// Number of the largest lookups that the kept leaves can hold together. A longer list bypasses them, so that it displaces no others.
+const KEPT_LOOKUPS_MIN: usize = 4;
 
 /// A table with keys of `KEY_BYTES` bytes, as one durable commit left it. Its user must keep its pages from being reused,
 /// except for those on its right edge.
@@ -26,13 +27,18 @@ pub(super) struct Tree<const KEY_BYTES: usize> {
     pub(super) regions: Regions,
     /// The last page of each level with its content, from the root down to a leaf.
     pub(super) right_edge: Vec<(PageNumber, Vec<u8>)>,
-    /// The first pages that lookups have read. None is evicted, because every durable commit gets a new tree.
-    kept: RwLock<BTreeMap<PageNumber, Arc<[u8]>>>,
+    kept_branches: KeptPages,
+    kept_leaves: KeptPages,
 }
 
 impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
-    /// Opens a table. Returns `None` if it is missing, is empty, or cannot be parsed.
-    pub(super) fn of(file: &Arc<BlockFile>, commit: Commit, name: &str) -> Result<Option<Self>, Fault> {
+    /// Opens a table. Returns `None` if it is missing, is empty, or cannot be parsed. Lookups keep up to `leaf_bytes` of its leaves.
+    pub(super) fn of(
+        file: &Arc<BlockFile>,
+        commit: Commit,
+        name: &str,
+        leaf_bytes: usize,
+    ) -> Result<Option<Self>, Fault> {
         let Some(mut page) = root_of_table(file, commit.regions, commit.tables, name)? else {
             return Ok(None);
         };
@@ -50,7 +56,8 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
                         file: file.clone(),
                         regions: commit.regions,
                         right_edge,
-                        kept: RwLock::default(),
+                        kept_branches: KeptPages::new(KEPT_BRANCH_BYTES),
+                        kept_leaves: KeptPages::new(leaf_bytes),
                     }));
                 }
             }
@@ -129,15 +136,16 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
         mut visit: impl FnMut(Range<usize>, &[u8]),
     ) -> Result<(), Fault> {
         let is_branch = depth < self.height();
-        let kept_max = match level.len() {
-            _ if is_branch => KEPT_PAGES_MAX,
-            1 => KEPT_PAGES_MAX / 4,
-            _ => 0,
+        let kept = if is_branch {
+            Some(&self.kept_branches)
+        } else {
+            Some(&self.kept_leaves).filter(|leaves| level.len() <= leaves.capacity / KEPT_LOOKUPS_MIN)
         };
-        if kept_max > 0 {
+        if let Some(kept) = kept {
             level.retain(|(page, wanted)| {
-                let kept = self.kept.read().get(page).cloned();
-                kept.inspect(|content| visit(wanted.clone(), content)).is_none()
+                kept.get(*page)
+                    .inspect(|content| visit(wanted.clone(), content))
+                    .is_none()
             });
         }
         if level.is_empty() {
@@ -149,8 +157,8 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
         let pages = level.iter().map(|(page, _)| *page);
         self.read((depth, pages), verifies, blocks, |place, content| {
             let (page, wanted) = &level[place];
-            if kept_max > 0 && content.len() == PAGE_BYTES && self.kept.read().len() < kept_max {
-                self.kept.write().insert(*page, content.into());
+            if let Some(kept) = kept {
+                kept.offer(*page, content);
             }
             visit(wanted.clone(), content);
         })
