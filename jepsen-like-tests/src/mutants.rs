@@ -564,6 +564,12 @@ pub const MUTANTS: &[Mutant] = &[
         tests("jepsen", "replicas::a_deposed_leader"),
         120,
     ),
+    by(
+        "uncached-row-as-absent",
+        "a read that must not wait takes an uncached row for an absent one",
+        tests("jepsen", "scenarios::reads_that_miss_the_page_cache"),
+        120,
+    ),
 ];
 
 #[cfg(test)]

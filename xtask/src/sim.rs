@@ -96,6 +96,7 @@ impl Flags {
         };
         plan.with_drawn_priorities()
             .with_drawn_replicas()
+            .with_drawn_page_cache()
             .without(&self.without())
     }
 

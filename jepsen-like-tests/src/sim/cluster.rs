@@ -323,6 +323,9 @@ impl Cluster {
         inner.trace.event("start", &[member, slot.lives]);
         inner.recorder.process(member, true);
         let life = self.life(&slot);
+        if inner.plan.has_page_cache {
+            slot.disk.simulate_page_cache(inner.plan.seed ^ member);
+        }
         let mut disk = MemberDisk::new(slot.disk.clone(), member, inner.trace.clone());
         if inner.plan.changes_encoding() {
             disk = disk.with_encoding(member.wrapping_add(slot.lives));

@@ -217,6 +217,10 @@ impl DiskFile for MemberFile {
         self.file.read_exact_at(buffer, offset)
     }
 
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        self.file.read_cached_at(buffer, offset)
+    }
+
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         let crc = u64::from(crc32fast::hash(data));
         self.disk

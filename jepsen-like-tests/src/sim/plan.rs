@@ -228,6 +228,8 @@ pub struct Plan {
     pub disk_latency_min: Duration,
     /// Longest duration of a blocking call when nothing is wrong.
     pub blocking_latency: Duration,
+    /// Whether the disks can tell that a read would miss the page cache, as on Linux. Short reads then bypass redb.
+    pub has_page_cache: bool,
     /// Each member's memory budget for responses, in bytes. A tiny one makes it stream responses of a few KiB.
     pub response_memory_bytes: u64,
     /// Longest time for which a client leaves a response unread.
@@ -318,6 +320,13 @@ impl Plan {
         if self.late_start.is_zero() {
             self.replicas = [0, 0, 1, 2][chance(self.seed, "replicas").place(4)];
         }
+        self
+    }
+
+    /// Gives half of the plans a page cache. It is a separate draw, so that recorded seeds keep their runs.
+    #[must_use]
+    pub fn with_drawn_page_cache(mut self) -> Self {
+        self.has_page_cache = chance(self.seed, "page-cache").chance(1, 2);
         self
     }
 
@@ -416,6 +425,7 @@ impl Plan {
             },
             disk_latency: longest(millis(&mut random, &[1, 1, 5, 20, 50])),
             disk_latency_min: Duration::ZERO,
+            has_page_cache: false,
             blocking_latency: longest(millis(&mut chance(seed, "blocking"), &[0, 0, 5, 50])),
             response_memory_bytes: if is_memory_short {
                 16 * 1024

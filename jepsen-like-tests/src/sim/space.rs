@@ -67,6 +67,8 @@ pub struct Setup {
     pub has_slow_follower: bool,
     /// Whether there is a replica with an ample disk, which is then the slow follower if there is one.
     pub has_replica: bool,
+    /// See [`Plan::has_page_cache`].
+    pub has_page_cache: bool,
 }
 
 impl Setup {
@@ -85,6 +87,7 @@ impl Setup {
                 .then(|| Duration::from_secs(10 + random.below(80))),
             has_slow_follower: random.chance(1, 2),
             has_replica: random.chance(1, 3),
+            has_page_cache: random.chance(1, 2),
         }
     }
 
@@ -159,7 +162,7 @@ pub fn run(setup: &Setup) -> Report {
 fn start(setup: &Setup) -> Cluster {
     let mut plan = Plan::with_short_faults(setup.seed, RECOVERY);
     plan.faults.clear();
-    plan.replicas = setup.has_replica.into();
+    (plan.replicas, plan.has_page_cache) = (setup.has_replica.into(), setup.has_page_cache);
     (plan.members, plan.clock_rates, plan.pre_vote) = (3, vec![100; 3], true);
     (plan.election_timeout, plan.read_delay) = (Duration::from_secs(1), Duration::ZERO);
     (plan.disk_latency, plan.disk_latency_min) = (Duration::from_millis(2), Duration::ZERO);

@@ -176,6 +176,10 @@ impl DiskFile for CountedFile {
         self.file.read_exact_at(buffer, offset)
     }
 
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        self.file.read_cached_at(buffer, offset)
+    }
+
     fn length(&self) -> io::Result<u64> {
         self.file.length()
     }

@@ -128,7 +128,9 @@ fn micro_seeds_hold_every_promise() {
 fn assert_no_violation(first: u64, count: u64, seconds: u64) -> u64 {
     let reports = play(first..first + count, |seed| {
         sim::run(
-            &Plan::of(seed, Duration::from_secs(seconds)).with_drawn_replicas(),
+            &Plan::of(seed, Duration::from_secs(seconds))
+                .with_drawn_replicas()
+                .with_drawn_page_cache(),
             false,
         )
     });
@@ -154,7 +156,9 @@ fn assert_no_violation(first: u64, count: u64, seconds: u64) -> u64 {
 fn a_seed_is_the_same_run_twice() {
     let count = setting("KELSON_SIM_TWICE", SEEDS_TWICE.get());
     let reports = play(100_000..100_000 + count, |seed| {
-        let plan = Plan::of(seed, DURATION / 2).with_drawn_replicas();
+        let plan = Plan::of(seed, DURATION / 2)
+            .with_drawn_replicas()
+            .with_drawn_page_cache();
         let first = sim::run(&plan, false);
         let second = sim::run(&plan, false);
         assert_eq!(first.trace, second.trace, "seed {seed} is not the same run twice");

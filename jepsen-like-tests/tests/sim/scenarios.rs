@@ -209,3 +209,19 @@ fn permission_changes_take_effect_everywhere_under_power_cuts_and_partitions() {
     assert!(changes.sum::<u64>() > 10 * SEEDS.get());
     assert!(reports.iter().any(|report| report.coverage.snapshot_installs > 0));
 }
+
+/// A restart empties the overlay, so the next reads need the database.
+#[test]
+fn reads_that_miss_the_page_cache_are_repeated_on_another_thread() {
+    let plan = Plan {
+        faults: [FaultKind::Restart, FaultKind::Kill].into(),
+        fault_every: Duration::from_secs(2),
+        has_page_cache: true,
+        keys: 30,
+        value_bytes: 5000,
+        ..super::regressions::calm(super::regressions::delayed(1, 1))
+    };
+    let report = sim::run(&plan, false);
+    assert_eq!(report.violation, None);
+    assert!(report.deaths > 2 && report.operations.0 > 100);
+}

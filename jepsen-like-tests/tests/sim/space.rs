@@ -24,6 +24,7 @@ fn run(disk_mib: [u64; 3], adjust: impl FnOnce(&mut Setup)) -> Report {
         lists_freeze_for: None,
         has_slow_follower: false,
         has_replica: false,
+        has_page_cache: false,
     };
     adjust(&mut setup);
     let report = space::run(&setup);
@@ -103,7 +104,10 @@ fn assert_all_keep_running(seed: u64, disk_mib: [u64; 3]) {
         disk_mib,
         "the seed draws other conditions"
     );
-    let report = run(disk_mib, |setup| *setup = Setup::draw(seed));
+    let report = run(disk_mib, |setup| {
+        *setup = Setup::draw(seed);
+        setup.has_page_cache = false;
+    });
     assert_eq!(report.deaths, 1, "only the slow follower was restarted");
 }
 

@@ -184,6 +184,10 @@ impl ReadTxn {
         read: impl FnOnce(&[u8]) -> Result<T, Fault>,
     ) -> Result<Option<T>, Fault> {
         if self.file.must_not_wait() {
+            // Mutant: a row that is not cached counts as absent.
+            if crate::mutant!("uncached-row-as-absent") {
+                return Ok(None);
+            }
             return Err(budget::give_up(self.path()));
         }
         match self.revisions.get(&revision.to_bytes()) {

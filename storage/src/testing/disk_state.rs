@@ -79,6 +79,8 @@ pub(super) struct State {
     pub(super) bytes_written: u64,
     /// Bytes that calls have read from this disk alone.
     pub(super) bytes_read: u64,
+    /// Decides which reads miss the page cache; `None` if the disk cannot tell what is cached.
+    pub(super) page_cache_seed: Option<u64>,
     pub(super) failure: Option<Failure>,
     pub(super) capacity_bytes: Option<u64>,
     pub(super) recording: Recording,

@@ -129,6 +129,12 @@ impl FaultyDisk {
         self.state.lock().capacity_bytes = bytes;
     }
 
+    /// Makes [`DiskFile::read_cached_at`] work as on Linux. A quarter of those reads miss the page cache, as `seed` has it. It must
+    /// precede the opening of a database, and does not carry over to a disk that is made from this one.
+    pub fn simulate_page_cache(&self, seed: u64) {
+        self.state.lock().page_cache_seed = Some(seed);
+    }
+
     /// Starts or stops keeping copies of the disk at those moments.
     pub fn record(&self, recording: Recording) {
         self.state.lock().recording = recording;
@@ -312,6 +318,24 @@ impl DiskFile for FaultyFile {
         } else {
             Err(io::ErrorKind::UnexpectedEof.into())
         }
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        let mut random = {
+            let state = self.disk.state.lock();
+            let seed = state.page_cache_seed.ok_or(io::ErrorKind::Unsupported)?;
+            // The result depends on no earlier read, so the order of concurrent reads cannot change a run.
+            let mix = |mut random: Random, part: u64| Random::new(random.number() ^ part);
+            [self.id, offset, state.operations]
+                .into_iter()
+                .fold(Random::new(seed), mix)
+        };
+        let is_cached = !random.chance(1, 4) && self.read_exact_at(buffer, offset).is_ok();
+        if !is_cached {
+            // Linux may have filled a part of the buffer.
+            buffer.fill(0xa5);
+        }
+        Ok(is_cached)
     }
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {

@@ -25,6 +25,7 @@ use kelson_storage::store::outcome::{EventBatch, Outcome};
 use kelson_storage::store::{
     ApplySink, Checkpointer, MemberRecord, ReadError, ReadView, Store, StoreOptions, StoreReader,
 };
+use kelson_storage::sys::budget;
 use kelson_storage::tables::{LeaseRow, Tables, WriteBatch};
 use proptest::collection::vec;
 use proptest::test_runner::{Config, TestRunner};
@@ -338,6 +339,10 @@ impl Run {
             .map(|()| self.model.range(range));
         COVERAGE.read(&expected);
         assert_eq!(answer(self.reader.view().range(range)), expected, "{range:?}");
+        // On Linux this takes another path through the database. It may give up, but must not return anything else.
+        if let Ok(cached) = budget::without_waiting(|| self.reader.view().range(range)) {
+            assert_eq!(answer(cached), expected, "without waiting: {range:?}");
+        }
         match (answer(self.reader.view().query(range)), expected) {
             (Ok(query), Ok(expected)) => deferred::compare_batches(&query, &expected),
             (query, expected) => assert_eq!(query.err(), expected.err(), "{range:?}"),
@@ -353,15 +358,18 @@ impl Run {
             .filter(|revision| *revision > 0);
         let at = named.unwrap_or(then.revision);
         let got = answer(view.range(range));
+        let cached = budget::without_waiting(|| view.range(range)).map(answer);
         let forgotten = (at as i64) < self.model.compacted;
-        let expected = match at {
-            at if at > then.revision => Err(Rejected::FutureRevision),
-            _ if forgotten && named.is_some() => Err(Rejected::Compacted),
-            // The view may or may not find what it needs.
-            _ if forgotten && got.is_err() => Err(Rejected::Compacted),
-            _ => Ok(then.range(range)),
-        };
-        assert_eq!(got, expected, "{range:?}");
+        for got in [got].into_iter().chain(cached.ok()) {
+            let expected = match at {
+                at if at > then.revision => Err(Rejected::FutureRevision),
+                _ if forgotten && named.is_some() => Err(Rejected::Compacted),
+                // The view may or may not find what it needs.
+                _ if forgotten && got.is_err() => Err(Rejected::Compacted),
+                _ => Ok(then.range(range)),
+            };
+            assert_eq!(got, expected, "{range:?}");
+        }
     }
 
     fn history(&self, from: u64, bytes: usize) {
@@ -432,6 +440,9 @@ impl Run {
             for version in versions {
                 let record = reader.record(version.revision).unwrap();
                 assert_eq!(record, Some(version.encode(key)), "{}", version.revision);
+                if let Ok(cached) = budget::without_waiting(|| reader.record(version.revision)) {
+                    assert_eq!(cached.unwrap(), record, "without waiting: {}", version.revision);
+                }
             }
         }
         let mut memberships = self.log.iter().enumerate().rev();

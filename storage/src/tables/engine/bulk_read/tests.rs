@@ -315,3 +315,24 @@ fn a_short_list_that_is_repeated_stops_reading_the_file() {
         "a full cache follows the reads"
     );
 }
+
+#[test]
+fn a_read_that_must_not_wait_returns_its_row_or_gives_up() {
+    let disk = crate::testing::FaultyDisk::new();
+    disk.simulate_page_cache(1);
+    crate::disk::Disk::create_directory(&disk, "/snap".as_ref()).unwrap();
+    let tables = Tables::open(Arc::new(disk), "/snap/db".as_ref(), 1 << 20).unwrap();
+    let size = |main| [300, 2_500, 9_000][main as usize % 3];
+    let model: Model = (2..100)
+        .map(|main| (Revision::new(main, 0), row(main, size(main))))
+        .collect();
+    write(&tables, &model, Vec::new(), true);
+    let mut hits = 0;
+    for (revision, row) in &model {
+        if let Ok(read) = crate::sys::budget::without_waiting(|| tables.read(*revision)) {
+            assert_eq!(read.unwrap().as_ref(), Some(row));
+            hits += 1;
+        }
+    }
+    assert!((1..model.len()).contains(&hits), "{hits} reads were cached");
+}
