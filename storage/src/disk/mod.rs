@@ -88,6 +88,11 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     fn is_unlinked(&self) -> bool {
         false
     }
+    /// Whether it is certain that `path` no longer leads to this file: the file or a directory above it was deleted, moved or replaced.
+    /// It is `false` if the lookup fails in any other way, or if the disk cannot report that.
+    fn is_missing_from(&self, _path: &Path) -> bool {
+        false
+    }
     /// Whether the file is open through another handle too, in any process; `None` if the disk cannot report that.
     fn is_open_elsewhere(&self) -> Option<bool> {
         None

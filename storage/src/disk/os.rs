@@ -254,6 +254,18 @@ impl DiskFile for RealFile {
         metadata.is_ok_and(|metadata| std::os::unix::fs::MetadataExt::nlink(&metadata) == 0)
     }
 
+    fn is_missing_from(&self, path: &Path) -> bool {
+        use std::os::unix::fs::MetadataExt;
+        let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
+        match path.metadata().map(identity) {
+            Ok(named) => self.file.metadata().is_ok_and(|own| identity(own) != named),
+            Err(error) => matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ),
+        }
+    }
+
     fn is_open_elsewhere(&self) -> Option<bool> {
         // The descriptor for direct I/O would count as another handle.
         platform().is_open_elsewhere(self.changing())
@@ -527,6 +539,24 @@ mod tests {
             assert!(matches!(Wal::try_exists(&*disk, &path), Err(Fault::Io { .. })));
             assert!(!Tables::try_exists(&*disk, &missing).unwrap());
             assert!(!Wal::try_exists(&*disk, &missing).unwrap());
+        }
+    }
+
+    #[test]
+    fn a_file_is_missing_only_if_its_path_leads_to_nothing_or_to_another_file() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (path, moved) = (scratch.path().join("db"), scratch.path().join("moved"));
+        let file = RealDisk::new().open(&path, true).unwrap();
+        assert!(!file.is_missing_from(&path));
+        std::fs::rename(&path, &moved).unwrap();
+        assert!(file.is_missing_from(&path));
+        std::fs::copy(&moved, &path).unwrap();
+        assert!(file.is_missing_from(&path));
+        // A link to itself makes the lookup fail, and a link to the file leads there.
+        for target in [&path, &moved] {
+            std::fs::remove_file(&path).unwrap();
+            std::os::unix::fs::symlink(target, &path).unwrap();
+            assert!(!file.is_missing_from(&path));
         }
     }
 

@@ -638,6 +638,13 @@ impl Tables {
         &self.path
     }
 
+    /// Whether [`Tables::path`] no longer leads to this database's file. That is also the case for a moment while a rewrite or a
+    /// snapshot replaces the file. It may block on the disk.
+    pub fn is_file_missing(&self) -> bool {
+        let file = self.newest().engine.file.disk_file();
+        file.is_missing_from(&self.path)
+    }
+
     /// Returns a read transaction on the newest commit, which stays readable while it is held.
     pub(crate) fn newest(&self) -> Arc<ReadTxn> {
         self.newest.read().clone()
