@@ -113,9 +113,17 @@ impl AmnesiaGuard {
 
     async fn save_progress(&self) {
         let version = self.records.lock().version;
-        // A full disk only postpones this write, since the old file stays valid.
+        // A full disk only postpones this write, since the old file stays valid. A member whose directory was deleted must keep
+        // running, because it may have the last copy of the data.
         let saving = self.save(version, |fault| match fault {
-            Fault::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => None,
+            Fault::Io { source, .. }
+                if matches!(
+                    source.kind(),
+                    io::ErrorKind::StorageFull | io::ErrorKind::NotFound
+                ) =>
+            {
+                None
+            }
             fault => Some(fault),
         });
         if let Err(error) = saving.await {

@@ -4,6 +4,7 @@
 //! due, and any task can read how long it is overdue.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kelson_storage::disk::DiskSpace;
@@ -154,6 +155,8 @@ pub(crate) struct DiskMonitor {
     pub(crate) database: Activity,
     fsyncs: Mutex<Fsyncs>,
     space: Mutex<(Option<DiskSpace>, Room)>,
+    /// A file of the data that is no longer at its path, and since when that is known.
+    missing_file: Mutex<Option<(PathBuf, Instant)>>,
 }
 
 #[derive(Default)]
@@ -217,6 +220,16 @@ impl DiskMonitor {
         *self.space.lock() = (space, room);
     }
 
+    /// Records that the file at `path` is missing, or that none is. The log thread writes nothing meanwhile.
+    pub(crate) fn set_missing_file(&self, path: Option<PathBuf>) {
+        *self.missing_file.lock() = path.map(|path| (path, Instant::now()));
+    }
+
+    /// Returns the path of the last [`DiskMonitor::set_missing_file`].
+    pub(crate) fn missing_file(&self) -> Option<PathBuf> {
+        self.missing_file.lock().as_ref().map(|(path, _)| path.clone())
+    }
+
     /// Returns the length of the newest fsync of the WAL, or zero if it is not recent.
     /// Unlike the median, it shows a disk that has only just become slow.
     pub(super) fn newest_fsync(&self) -> Duration {
@@ -228,7 +241,11 @@ impl DiskMonitor {
     /// Returns the state at `now`, with stalls judged by `election_timeout`.
     pub(crate) fn state(&self, election_timeout: Duration, now: Instant) -> DiskState {
         let unit = election_timeout.max(Duration::from_secs(1));
-        let (wal, database) = (self.wal.overdue(now), self.database.overdue(now));
+        let (mut wal, database) = (self.wal.overdue(now), self.database.overdue(now));
+        // A log that has stopped over a missing file is stalled immediately, even if it has no work.
+        if let Some((_, since)) = &*self.missing_file.lock() {
+            wal = (now - *since).max(unit * WAL_STALL_TIMEOUTS);
+        }
         let stall = [
             (DiskPart::Wal, wal, WAL_STALL_TIMEOUTS),
             (DiskPart::Database, database, DATABASE_STALL_TIMEOUTS),

@@ -181,6 +181,11 @@ impl LogStorage {
         self.shared.reader.newest_beyond_bytes(bytes)
     }
 
+    /// Returns the path of a segment that was deleted, moved or replaced. It may block on the disk.
+    pub(crate) fn missing_file(&self) -> Option<std::path::PathBuf> {
+        self.shared.reader.missing_file()
+    }
+
     /// Returns the bytes of all files of the WAL.
     pub(crate) fn file_bytes(&self) -> u64 {
         self.shared.file_bytes.load(Ordering::Relaxed)

@@ -15,6 +15,7 @@ mod delivery_probe;
 mod downgrade;
 mod gossip;
 mod leases;
+mod missing_files;
 mod purge;
 pub(crate) mod recovery;
 mod relay;

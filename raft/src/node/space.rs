@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use super::Node;
+use super::missing_files::FileCheck;
 use super::purge::matched_indexes;
 use crate::environment::Environment;
 use crate::health::Health;
@@ -144,10 +145,11 @@ impl SpaceKeeper {
 
     async fn keep_deciding(&self) {
         let (mut read_wait, mut lag) = (None, LagTracker::default());
+        let mut files = FileCheck::new(self.log.clone(), self.store.clone(), self.storage.clone());
         loop {
             self.find_lagging_followers(&mut lag);
             let logged_bytes = self.state.intake.logged_bytes();
-            let facts = self.gather(&mut read_wait).await;
+            let facts = self.gather(&mut read_wait, &mut files).await;
             let decision = decide(&facts);
             self.give_up(&facts, &decision, read_wait.as_ref());
             let is_urgent = facts.data.is_deleting
@@ -183,20 +185,28 @@ impl SpaceKeeper {
         *self.health.lagging_followers.lock() = tracker.lagging(log, matched, Instant::now());
     }
 
-    async fn gather(&self, read_wait: &mut Option<ReadWait>) -> Facts {
+    /// Measures the space. The check of the `files` shares its job on the blocking pool.
+    async fn gather(&self, read_wait: &mut Option<ReadWait>, files: &mut FileCheck) -> Facts {
         // What is released during the measurement must not seem to be neither free nor releasable.
         let (was_rewriting, log_bytes) = (self.storage.is_rewriting(), self.log.file_bytes());
         // What is written during the measurement must count as pending, because the free space may not reflect it.
         let checkpoint = self.storage.durable().borrow().map_or(0, |at| at.index);
         let (disk, directories) = (self.environment.disk.clone(), self.directories.clone());
         // A network file system may take long to respond.
-        let measure = move || Ok(directories.map(|directory| volume_of(&*disk, &directory)));
-        let [data_volume, log_volume] = self
+        let check_files = files.next();
+        let measure = move || {
+            Ok((
+                check_files(),
+                directories.map(|directory| volume_of(&*disk, &directory)),
+            ))
+        };
+        let (finding, [data_volume, log_volume]) = self
             .environment
             .executor
             .blocking(measure)
             .await
             .unwrap_or_default();
+        files.record(finding);
         let (usage, data) = (self.store.tables().file_usage(), self.state.data(&self.store));
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
         let (is_voter, other_voters) = self.health.rooms_of_voters(leader);

@@ -38,6 +38,7 @@ mod long_apply;
 mod lost_disk;
 mod members;
 mod membership;
+mod missing_files;
 mod near_quota;
 #[cfg(target_os = "linux")]
 mod netns;

@@ -35,6 +35,9 @@ const COMMIT_SAVE_DELAY: Duration = Duration::from_secs(1);
 /// Duration of an fsync above which a warning is logged. Source: etcd's `warnSyncDuration`.
 const SLOW_FSYNC_WARNING: Duration = Duration::from_secs(1);
 
+/// Interval at which a thread that has paused over a missing file checks whether it may resume.
+const PAUSE_CHECK_EVERY: Duration = Duration::from_millis(200);
+
 /// The state of the log thread.
 pub(super) struct Writer {
     wal: Wal,
@@ -47,6 +50,10 @@ pub(super) struct Writer {
     /// Since when there has been nothing to write.
     quiet_since: Option<Instant>,
     outcome: GroupOutcome,
+    /// Whether the last step left the queue alone, because a file of the member is missing.
+    is_paused: bool,
+    /// The failure of a WAL whose directory is gone. It stops the member only if the files return, since a restart needs them.
+    postponed: Option<Fault>,
 }
 
 impl Writer {
@@ -61,6 +68,8 @@ impl Writer {
             committed: None,
             quiet_since: None,
             outcome: GroupOutcome::default(),
+            is_paused: false,
+            postponed: None,
         }
     }
 
@@ -101,6 +110,30 @@ impl Writer {
         Ok(())
     }
 
+    /// Runs one step, unless a file is missing: the next start would not find what is written then.
+    fn next_unless_paused(&mut self) -> Result<Next, Fault> {
+        let lacks_segment = |shared: &Shared| shared.reader.missing_file().is_some();
+        self.is_paused = self.shared.queue.disk.missing_file().is_some()
+            || (self.postponed.is_some() && lacks_segment(&self.shared));
+        if self.is_paused {
+            let waiting = self.shared.queue.waiting.lock();
+            let stops = waiting.work.iter().any(|work| matches!(work, Work::Stop));
+            return Ok(if stops {
+                Next::End
+            } else {
+                Next::Wait(Some(PAUSE_CHECK_EVERY))
+            });
+        }
+        match self.postponed.take().map_or_else(|| self.next(), Err) {
+            // A change of segment can meet the deletion before the periodic check does.
+            Err(error) if is_not_found(&error) && lacks_segment(&self.shared) => {
+                self.postponed = Some(error);
+                Ok(Next::Again)
+            }
+            next => next,
+        }
+    }
+
     fn next(&mut self) -> Result<Next, Fault> {
         self.wal
             .limit_files(self.shared.file_bytes_max.load(Ordering::Relaxed))?;
@@ -119,30 +152,29 @@ impl Writer {
             return Ok(if more { Next::Again } else { Next::Wait(retry) });
         }
         self.quiet_since = None;
-        match self.write() {
-            Ok(false) => Ok(Next::Again),
-            Ok(true) => {
-                self.wal.seal()?;
-                Ok(Next::End)
-            }
-            Err(error) => {
-                // The file may hold anything now. Nothing written before this moment is reported as stored.
-                self.outcome.fail(&error);
-                Err(error)
-            }
+        if !self.write()? {
+            return Ok(Next::Again);
         }
+        self.wal.seal()?;
+        Ok(Next::End)
     }
+}
+
+fn is_not_found(fault: &Fault) -> bool {
+    matches!(fault, Fault::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
 }
 
 impl Worker for Writer {
     fn step(&mut self) -> Next {
         let disk = self.shared.queue.disk.clone();
         disk.wal.step(|| {
-            let next = self.next();
+            let next = self.next_unless_paused();
             self.shared
                 .file_bytes
                 .store(self.wal.file_bytes(), Ordering::Relaxed);
             next.unwrap_or_else(|error| {
+                // The file may hold anything now. Nothing written before this moment is reported as stored.
+                self.outcome.fail(&error);
                 self.fault.raise(error);
                 Next::End
             })
@@ -151,7 +183,7 @@ impl Worker for Writer {
 
     fn wait(&self, limit: Option<Duration>) {
         let mut waiting = self.shared.queue.waiting.lock();
-        if waiting.work.is_empty() {
+        if waiting.work.is_empty() || self.is_paused {
             self.signal().wait(&mut waiting, limit);
         }
     }

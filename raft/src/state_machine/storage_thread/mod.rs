@@ -223,6 +223,12 @@ impl StorageThread {
         Ok(value)
     }
 
+    /// Runs `work` while neither a step nor a snapshot changes the database. It blocks, and returns `None` after `wait_max`.
+    pub(crate) fn between_steps<T>(&self, wait_max: Duration, work: impl FnOnce() -> T) -> Option<T> {
+        let _checkpointer = self.shared.checkpointer.try_lock_for(wait_max)?;
+        Some(work())
+    }
+
     /// Returns once `limit` has passed in which no long step has completed a part of its work.
     pub(crate) async fn no_progress_for(&self, limit: Duration) {
         while tokio::time::timeout(limit, self.shared.advanced.notified())

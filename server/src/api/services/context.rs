@@ -254,6 +254,7 @@ impl ServiceContext {
         command: Command,
         reads: ResponseReads,
     ) -> Result<(ResponseHeader, Applied), ClientError> {
+        super::volumes::check_files(self)?;
         let (operation, began) = (command.operation(), Instant::now());
         let queued = self.caller.span.child("queue");
         let admitted = self.admit_write(&command).await?;

@@ -1,8 +1,10 @@
-//! Warnings about the member's volumes, for the log, the status page and the doctor.
+//! Warnings about the member's volumes, for the log, the status page and the doctor, and the refusal of writes after
+//! its files have vanished.
 
 use kelson_storage::disk::DiskSpace;
 
 use super::ServiceContext;
+use crate::rpc::errors::{ClientError, Code};
 
 const MIB: u64 = 1 << 20;
 
@@ -55,6 +57,17 @@ pub(crate) fn warnings(volumes: [Option<DiskSpace>; 2], quota_bytes: Option<u64>
         });
     }
     warnings
+}
+
+/// Refuses a write while a file of the member is missing. The member would not log it, so the client would only time out.
+pub(super) fn check_files(context: &ServiceContext) -> Result<(), ClientError> {
+    match context.node.missing_file() {
+        Some(_) => Err(ClientError::other(
+            Code::Unavailable,
+            "etcdserver: the member's data files were deleted, moved or replaced",
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Logs the present warnings whose kinds are not in `logged`, and leaves the present kinds there.

@@ -146,9 +146,7 @@ pub(super) async fn report(
         report.hide_keys();
     }
     report.problems = problems::find(&report, status.leader != 0);
-    report
-        .problems
-        .extend(problems::of_volumes(context, &report.member_id));
+    problems::add_local(context, &mut report);
     report
 }
 

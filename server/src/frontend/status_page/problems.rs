@@ -88,12 +88,23 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems
 }
 
-/// Returns the warnings about the volumes of this member, whose id is `member_id`.
-pub(super) fn of_volumes(context: &ServiceContext, member_id: &str) -> Vec<Problem> {
+/// Adds what is wrong with the volumes and the files of this member to the problems of its `report`.
+pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
+    let member_id = Some(report.member_id.as_str());
     let found = volumes::warnings(context.node.volumes(), context.quota_bytes()).into_iter();
-    found
-        .map(|it| warning(it.kind, Some(member_id), it.symptom).with_remedy(it.remedy))
-        .collect()
+    (report.problems).extend(found.map(|it| warning(it.kind, member_id, it.symptom).with_remedy(it.remedy)));
+    if let Some(path) = context.node.missing_file() {
+        // The stall is only a consequence.
+        (report.problems).retain(|it| it.kind != "stalled_disk" || it.member_id.as_deref() != member_id);
+        let text = format!(
+            "{} was deleted, moved or replaced, so the member refuses writes.",
+            path.display()
+        );
+        let remedy =
+            "Do not stop the member before you have a snapshot; see docs/recovery.md#files-were-deleted.";
+        let problem = warning("missing_file", member_id, text).with_remedy(remedy);
+        report.problems.insert(0, problem.critical_if(true));
+    }
 }
 
 /// Returns a problem that is not critical and has no remedy yet. `member_id` is the member at fault.

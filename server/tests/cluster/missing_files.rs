@@ -1,0 +1,152 @@
+//! "Files were deleted" in `docs/recovery.md`: files vanish under a running member.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use kelson_launcher::client::{put, put_leased};
+use kelson_launcher::{Member, command, eventually, outcome};
+use kelson_proto::etcdserverpb as pb;
+use tonic::Code;
+
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
+
+const NOTICED: &str = "deleted, moved or replaced";
+
+async fn started(scratch: &Path) -> Member {
+    let mut member = Member::new(scratch, "m", &[]);
+    member.start(&kelson(), &[]);
+    member.ready().await;
+    member.client().put("k", "v").await;
+    member
+}
+
+async fn assert_refuses_writes(member: &Member) {
+    member.logs(NOTICED).await;
+    eventually("a refusal", async || {
+        let result = member.client().put_request(put("other", "v")).await;
+        result.is_err_and(|error| error.code() == Code::Unavailable && error.message().contains(NOTICED))
+    })
+    .await;
+}
+
+/// Lets `harm` change the directory `member` of a single member, and then rescues the data.
+async fn assert_is_rescued_after(harm: impl AsyncFnOnce(&Member, &Path)) {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut member = started(scratch.path()).await;
+    harm(&member, &member.data_dir.join("member")).await;
+    assert_refuses_writes(&member).await;
+    let doctor = command(kelson())
+        .args(["doctor", "--endpoints", member.endpoint()])
+        .output()
+        .unwrap();
+    assert!(!doctor.status.success() && String::from_utf8_lossy(&doctor.stdout).contains(NOTICED));
+
+    let snapshot = scratch.path().join("snapshot.db");
+    let mut save = command(kelson());
+    save.args([
+        "snapshot",
+        "save",
+        "--allow-stale",
+        "--endpoints",
+        member.endpoint(),
+    ]);
+    outcome(save.arg(&snapshot)).unwrap();
+    member.stop().await;
+    let mut restored = Member::new(scratch.path(), "restored", &[]);
+    restored
+        .restore(&kelson(), &snapshot.display().to_string())
+        .unwrap();
+    restored.start(&kelson(), &[]);
+    restored.ready().await;
+    assert!(restored.client().get("k").await.is_some());
+}
+
+#[tokio::test]
+async fn a_member_whose_directory_is_deleted_refuses_writes_and_serves_a_snapshot() {
+    assert_is_rescued_after(async |member, directory| {
+        // The member may create a spare segment meanwhile.
+        eventually("the deletion", async || fs::remove_dir_all(directory).is_ok()).await;
+        // These fill a segment, so that the log needs its directory, usually before the member has noticed.
+        let client = member.client();
+        for _ in 0..20 {
+            let large = client.put_request(put_leased("large", noise(), 0));
+            if !matches!(
+                tokio::time::timeout(Duration::from_secs(1), large).await,
+                Ok(Ok(_))
+            ) {
+                break;
+            }
+        }
+    })
+    .await;
+}
+
+fn noise() -> Vec<u8> {
+    let mut random = kelson_storage::testing::Random::new(1);
+    (0..1 << 17).flat_map(|_| random.number().to_le_bytes()).collect()
+}
+
+#[tokio::test]
+async fn a_member_whose_database_is_replaced_by_a_copy_refuses_writes_and_serves_a_snapshot() {
+    assert_is_rescued_after(async |_, directory| {
+        fs::copy(directory.join("snap/db"), directory.join("copy")).unwrap();
+        fs::rename(directory.join("copy"), directory.join("snap/db")).unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_member_resumes_when_its_database_is_moved_back() {
+    let scratch = tempfile::tempdir().unwrap();
+    let member = started(scratch.path()).await;
+    let (database, moved) = (
+        member.data_dir.join("member/snap/db"),
+        scratch.path().join("moved"),
+    );
+    fs::rename(&database, &moved).unwrap();
+    assert_refuses_writes(&member).await;
+    fs::rename(&moved, &database).unwrap();
+    eventually("a write", async || {
+        member.client().put_request(put("k", "w")).await.is_ok()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_member_takes_its_own_rewrites_for_no_loss() {
+    let scratch = tempfile::tempdir().unwrap();
+    let member = started(scratch.path()).await;
+    let client = member.client();
+    let rewriting = async {
+        loop {
+            client
+                .maintenance()
+                .defragment(pb::DefragmentRequest {})
+                .await
+                .unwrap();
+            client.put("k", "v").await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(3), rewriting).await.ok();
+    assert!(!member.log().contains(NOTICED));
+}
+
+#[tokio::test]
+async fn a_leader_whose_wal_is_deleted_gives_way_and_counts_for_no_quorum() {
+    let mut cluster = Members::start_light(&kelson(), &[]).await;
+    let harmed = cluster.leader(0).await;
+    let wal = cluster.data(harmed).join("member/wal");
+    eventually("the deletion", async || fs::remove_dir_all(&wal).is_ok()).await;
+    let other = (harmed + 1) % MEMBERS;
+    eventually(NOTICED, async || cluster.log(harmed).contains(NOTICED)).await;
+    let leader = cluster.leader_after(other, harmed).await;
+    let client = cluster.client(leader);
+    client.put("k", "v").await;
+
+    cluster.kill((0..MEMBERS).find(|it| ![harmed, leader].contains(it)).unwrap());
+    let write = tokio::time::timeout(Duration::from_secs(2), client.put_request(put("k", "w"))).await;
+    assert!(!matches!(write, Ok(Ok(_))));
+    assert!(cluster.status(harmed).await.is_some(), "it keeps running");
+}
