@@ -1,10 +1,11 @@
 //! The simulation of small disks: a client overwrites a few keys until it has written more than a disk holds, beside frozen
 //! lists and a follower whose snapshot crawls.
 //!
-//! The checker requires that no member stops on a full disk while the live data takes less than [`LIVE_PERCENT_MAX`] of that
-//! disk. The exception is a disk that is smaller than a quorum's, if no client compacts: the others keep their history. When
-//! the load has ended, every other member must accept a write.
+//! The checker requires that no member stops on a disk of [`SUPPORTED_MIB`] or more. The exception is a disk that is smaller than a
+//! quorum's, if no client compacts: the others keep their history. A member on any other disk may stop, but only because that disk is
+//! full, and it gets a larger one after the load. Every member must then accept a write, and have every acknowledged one.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
 use kelson_server::status::ClientError;
 use kelson_storage::auth::ROOT;
+use kelson_storage::command::Range;
 use kelson_storage::error::Fault;
 use kelson_storage::testing::Random;
 use pb::kv_client::KvClient;
@@ -26,14 +28,17 @@ use super::record::Recorder;
 use super::trace::Trace;
 use super::volume::Volume;
 
-/// The share of a disk below which live data must never stop its member, in percent.
-pub const LIVE_PERCENT_MAX: u64 = 25;
+/// The smallest disk on which a member must keep running. It stands for 1 GiB, because a WAL segment has a 32nd of its real size.
+pub const SUPPORTED_MIB: u64 = 32;
+
+/// A disk that no load fills.
+pub const AMPLE_MIB: u64 = 4096;
 
 /// The live data is 3 MiB, so that a list of it is streamed.
 const KEYS: u64 = 96;
 const VALUE_BYTES: u64 = 32 * 1024;
 
-/// The load writes 24 MiB.
+/// The load writes 24 MiB, or twice that if it must fill a supported disk.
 const WRITES: u64 = 8 * KEYS;
 
 /// Bandwidth of the slow follower's links, in bytes per second. Its snapshot takes about a minute.
@@ -44,7 +49,6 @@ const RECOVERY: Duration = Duration::from_secs(150);
 
 /// The id of the replica, if there is one.
 const REPLICA: u64 = 4;
-const REPLICA_DISK_MIB: u64 = 4096;
 
 /// The conditions of one run.
 #[derive(Clone, Debug)]
@@ -77,7 +81,7 @@ impl Setup {
         let (mut random, client_compacts) = (chance(seed, "space"), seed.is_multiple_of(2));
         Self {
             seed,
-            disk_mib: [(); 3].map(|()| [13, 16, 24, 4096][random.below(4) as usize]),
+            disk_mib: [(); 3].map(|()| [13, SUPPORTED_MIB, 40, AMPLE_MIB][random.below(4) as usize]),
             quota_bytes: if random.chance(1, 4) { 12 << 20 } else { 0 },
             compacts_near_quota: !client_compacts || random.chance(1, 2),
             client_compacts,
@@ -96,15 +100,23 @@ impl Setup {
         self.disk_mib
             .get(member as usize - 1)
             .copied()
-            .unwrap_or(REPLICA_DISK_MIB)
+            .unwrap_or(AMPLE_MIB)
     }
 
     /// Whether the checker lets `member` stop on a full disk.
     fn may_fill(&self, member: u64) -> bool {
         let own = self.disk_mib_of(member);
         let is_dispensable = self.disk_mib.iter().filter(|other| **other > own).count() == 2;
-        KEYS * VALUE_BYTES * 100 >= (own << 20) * LIVE_PERCENT_MAX
-            || (is_dispensable && !self.client_compacts)
+        own < SUPPORTED_MIB || (is_dispensable && !self.client_compacts)
+    }
+
+    /// Returns the number of puts in the load.
+    fn writes(&self) -> u64 {
+        let must_fill = self
+            .disk_mib
+            .iter()
+            .any(|mib| (SUPPORTED_MIB..AMPLE_MIB).contains(mib));
+        if must_fill { 2 * WRITES } else { WRITES }
     }
 }
 
@@ -211,16 +223,20 @@ async fn simulate(cluster: &Cluster, setup: &Setup, report: &mut Report) -> Resu
     let lists = prompt
         .iter()
         .filter_map(|member| Some(list(cluster, *member, setup.lists_freeze_for?)));
+    let mut acknowledged = BTreeMap::new();
     let load = async {
-        for number in 0..WRITES {
+        for number in 0..setup.writes() {
             sleep(setup.write_pause).await;
             let member = prompt[random.below(prompt.len() as u64) as usize];
             match put(cluster, member, number % KEYS, &mut random).await {
-                Ok(revision) if setup.client_compacts && number % 16 == 0 => {
-                    compact(cluster, member, revision).await
+                Ok(revision) => {
+                    acknowledged.insert(number % KEYS, revision);
+                    if setup.client_compacts && number % 16 == 0 {
+                        compact(cluster, member, revision).await;
+                    }
                 }
                 Err(text) if text == ClientError::NoSpace.text() => report.refused_writes += 1,
-                _ => {}
+                Err(_) => {}
             }
         }
     };
@@ -237,6 +253,7 @@ async fn simulate(cluster: &Cluster, setup: &Setup, report: &mut Report) -> Resu
             .sum::<u64>();
     }
     recover(cluster, setup, &mut random).await?;
+    check_writes(cluster, &acknowledged)?;
     let nodes = cluster.members().filter_map(|member| cluster.node(member));
     let peers = nodes.flat_map(|node| node.peer_metrics());
     report.installed_snapshots = peers
@@ -245,11 +262,15 @@ async fn simulate(cluster: &Cluster, setup: &Setup, report: &mut Report) -> Resu
     Ok(())
 }
 
-/// Ends the faults and compacts. Each member that the checker covers must then accept a write, which it has to apply.
+/// Ends the faults, enlarges the disks that may be full, and compacts. Each member must then accept a write, which it has to apply.
 async fn recover(cluster: &Cluster, setup: &Setup, random: &mut Random) -> Result<(), String> {
     cluster.heal();
+    let spaces = cluster.inner.spaces.get().expect("the start has set them");
+    for member in cluster.members().filter(|member| setup.may_fill(*member)) {
+        spaces.volume(member).enlarge(AMPLE_MIB << 20);
+    }
     let deadline = Instant::now() + RECOVERY;
-    for member in cluster.members().filter(|member| !setup.may_fill(*member)) {
+    for member in cluster.members() {
         while let Err(error) = put(cluster, member, 0, random).await {
             if Instant::now() > deadline {
                 return Err(format!(
@@ -260,6 +281,31 @@ async fn recover(cluster: &Cluster, setup: &Setup, random: &mut Random) -> Resul
                 compact(cluster, leader.id(), leader.reader().revision().cast_signed()).await;
             }
             sleep(Duration::from_secs(1)).await;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that each member has each key at the revision of its last `acknowledged` put, or at a later one.
+fn check_writes(cluster: &Cluster, acknowledged: &BTreeMap<u64, i64>) -> Result<(), String> {
+    for node in cluster.members().filter_map(|member| cluster.node(member)) {
+        for (key, revision) in acknowledged {
+            let range = Range {
+                key: format!("k{key}").into(),
+                min_mod_revision: *revision,
+                ..Range::default()
+            };
+            let found = node
+                .reader()
+                .view()
+                .range(&range)
+                .map_err(|error| error.to_string())?;
+            if found.kvs.is_empty() {
+                return Err(format!(
+                    "member {} has lost revision {revision} of key {key}",
+                    node.id()
+                ));
+            }
         }
     }
     Ok(())

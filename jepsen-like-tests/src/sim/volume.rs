@@ -19,7 +19,7 @@ const BLOCK_BYTES: u64 = 4096;
 /// The blocks of one member's file system. Clones are the same volume.
 #[derive(Clone)]
 pub(super) struct Volume {
-    total_bytes: u64,
+    total_bytes: Arc<AtomicU64>,
     free_blocks: Arc<AtomicU64>,
     files: Arc<Mutex<BTreeMap<PathBuf, Arc<Blocks>>>>,
 }
@@ -27,10 +27,16 @@ pub(super) struct Volume {
 impl Volume {
     pub(super) fn new(total_bytes: u64) -> Self {
         Self {
-            total_bytes,
+            total_bytes: Arc::new(total_bytes.into()),
             free_blocks: Arc::new((total_bytes / BLOCK_BYTES).into()),
             files: Arc::default(),
         }
+    }
+
+    /// Adds `bytes` to the file system, as an operator would.
+    pub(super) fn enlarge(&self, bytes: u64) {
+        self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.free_blocks.fetch_add(bytes / BLOCK_BYTES, Ordering::Relaxed);
     }
 
     /// Returns `disk`, limited to this volume.
@@ -117,7 +123,10 @@ impl Disk for Mounted {
 
     fn space(&self, _: &Path) -> io::Result<DiskSpace> {
         let free_blocks = self.volume.free_blocks.load(Ordering::Relaxed);
-        Ok(DiskSpace::new(free_blocks * BLOCK_BYTES, self.volume.total_bytes))
+        Ok(DiskSpace::new(
+            free_blocks * BLOCK_BYTES,
+            self.volume.total_bytes.load(Ordering::Relaxed),
+        ))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {

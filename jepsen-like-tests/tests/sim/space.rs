@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kelson_jepsen::sim::space::{self, Report, Setup};
+use kelson_jepsen::sim::space::{self, AMPLE_MIB, Report, Setup};
 
 use super::{Count, play, setting};
 
@@ -10,8 +10,6 @@ const SEEDS: Count = Count {
     quick: 2,
     thorough: 4,
 };
-
-const AMPLE_MIB: u64 = 4096;
 
 fn run(disk_mib: [u64; 3], adjust: impl FnOnce(&mut Setup)) -> Report {
     let mut setup = Setup {
@@ -39,7 +37,7 @@ fn slow_readers(setup: &mut Setup) {
 }
 
 #[test]
-fn no_member_stops_on_a_disk_that_its_live_data_fits() {
+fn no_member_stops_on_a_supported_disk_and_none_loses_a_write() {
     let first = setting("KELSON_SIM_FIRST", 0);
     let seeds = first..first + setting("KELSON_SIM_SPACE_SEEDS", SEEDS.get());
     let reports = play(seeds, |seed| space::run(&Setup::draw(seed)));
@@ -97,16 +95,11 @@ fn history_goes_for_one_small_disk_while_another_voter_needs_a_snapshot() {
     assert_eq!(report.deaths, 1, "only the slow follower was restarted");
 }
 
-/// Runs the conditions of `seed`, which has a slow follower, and requires that no member stops.
+/// Runs the conditions of `seed`, which has a slow follower, on these disks, and requires that no member stops.
 fn assert_all_keep_running(seed: u64, disk_mib: [u64; 3]) {
-    assert_eq!(
-        Setup::draw(seed).disk_mib,
-        disk_mib,
-        "the seed draws other conditions"
-    );
     let report = run(disk_mib, |setup| {
         *setup = Setup::draw(seed);
-        setup.has_page_cache = false;
+        (setup.disk_mib, setup.has_page_cache) = (disk_mib, false);
     });
     assert_eq!(report.deaths, 1, "only the slow follower was restarted");
 }
