@@ -28,8 +28,6 @@ const READ_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time for which a compaction waits for long reads while puts are refused. An ordinary list ends within it.
 const READ_GRACE: Duration = Duration::from_secs(2);
 
-/// Free inodes below which the log keeps few files. A member needs some for the files that it replaces atomically.
-const INODES_MIN: u64 = 16;
 /// Segments that the log has besides the retained ones: the active one, two spares, and one that is partly purged.
 const WORKING_SEGMENTS: u64 = 4;
 /// Segments that remain of a log that has released all it can.
@@ -204,11 +202,7 @@ fn allowance(volume: DiskSpace, available_bytes: u64) -> u64 {
 /// Returns the limit of a log whose files take `log_bytes` of `volume`.
 pub(crate) fn log_limit(volume: DiskSpace, log_bytes: u64, segment_bytes: u64) -> LogLimit {
     let file_bytes = allowance(volume, volume.free_bytes.saturating_add(log_bytes));
-    let mut retained_bytes =
-        file_bytes - (file_bytes / 2).min(segment_bytes.saturating_mul(WORKING_SEGMENTS));
-    if volume.free_inodes.is_some_and(|free| free < INODES_MIN) {
-        retained_bytes = retained_bytes.min(segment_bytes / 4);
-    }
+    let retained_bytes = file_bytes - (file_bytes / 2).min(segment_bytes.saturating_mul(WORKING_SEGMENTS));
     LogLimit {
         file_bytes,
         retained_bytes,

@@ -146,16 +146,13 @@ fn the_log_makes_room_for_what_the_database_has_yet_to_write() {
 }
 
 #[test]
-fn a_log_on_another_volume_follows_that_volume_and_its_inodes() {
+fn a_log_on_another_volume_follows_that_volume() {
     let mut facts = member([300, 900, 1000, 0, 100]);
     let mut volume = DiskSpace::new(10_000, 16_000);
     volume.device = Some(2);
-    for (free_inodes, keeps_log) in [(None, true), (Some(16), true), (Some(15), false)] {
-        volume.free_inodes = free_inodes;
-        facts.log_volume = Some(volume);
-        assert_eq!(given_up(&facts), "hold");
-        assert_eq!(decide(&facts).log.retained_bytes > 900, keeps_log);
-    }
+    facts.log_volume = Some(volume);
+    assert_eq!(given_up(&facts), "hold");
+    assert!(decide(&facts).log.retained_bytes > 900);
 }
 
 #[test]
