@@ -20,9 +20,6 @@ use crate::type_config::Vote;
 /// over its database.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Most pauses after a transfer that was given up, while the writes do not slow down.
-const PAUSES_UNDER_LOAD_MAX: u32 = 12;
-
 /// Number of transfers in a row that may fail without a pause, so that a broken connection costs no time.
 const IMMEDIATE_RETRIES: u32 = 2;
 
@@ -31,8 +28,8 @@ const IMMEDIATE_RETRIES: u32 = 2;
 pub(super) struct Retries {
     /// Number of attempts in a row that have reached the peer.
     attempts: u32,
-    /// If the last attempt was given up for lack of space, the bytes that clients put per [`RETRY_PAUSE`] during it.
-    fatal_load: Option<f64>,
+    /// Whether the last attempt was given up for lack of space.
+    was_given_up: bool,
 }
 
 impl PeerClient {
@@ -55,15 +52,7 @@ impl PeerClient {
 
     /// Waits until another attempt is worth its cost. openraft itself would retry within 200 ms.
     async fn pause_before_retry(&mut self) {
-        if let Some(fatal_load) = self.retries.fatal_load.take() {
-            for _ in 0..PAUSES_UNDER_LOAD_MAX {
-                let before = self.network.holds.put_bytes();
-                sleep(RETRY_PAUSE).await;
-                if self.network.holds.put_bytes().saturating_sub(before) as f64 <= fatal_load / 2.0 {
-                    break;
-                }
-            }
-        } else if self.retries.attempts > IMMEDIATE_RETRIES {
+        if std::mem::take(&mut self.retries.was_given_up) || self.retries.attempts > IMMEDIATE_RETRIES {
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -85,9 +74,7 @@ impl PeerClient {
         // Opening the snapshot forces a checkpoint, which can start a purge.
         let transfer = self.network.snapshot_receivers.begin(self.target, named);
         let image = self.network.snapshots.open().await?;
-        let holds = &self.network.holds;
-        let hold = holds.register("snapshot for a peer");
-        let (began, put_bytes) = (Instant::now(), holds.put_bytes());
+        let hold = self.network.holds.register("snapshot for a peer");
         let size = peer::SnapshotBeginExtension {
             bytes: image.estimated_bytes(),
         };
@@ -95,15 +82,14 @@ impl PeerClient {
             .writer
             .put_extended(Kind::SnapshotBegin, &begin_message(vote, &image)?, &size);
         connection.writer.flush_within(bound).await?;
-        let mut fatal_load = None;
+        let mut was_given_up = false;
         let writing = async {
             // The hold ends with the image, and not with the installation.
             let hold = hold;
             tokio::select! {
                 biased;
                 given_up = hold.given_up() => {
-                    let bytes = holds.put_bytes().saturating_sub(put_bytes);
-                    fatal_load = Some(bytes as f64 * RETRY_PAUSE.div_duration_f64(began.elapsed()));
+                    was_given_up = true;
                     Err(given_up.into())
                 }
                 written = self.write_image(image, &mut connection.writer) => written,
@@ -117,7 +103,7 @@ impl PeerClient {
             reply = snapshot_reply(&mut connection.reader, bound, advanced) => reply,
             Err(error) = writing => Err(error),
         };
-        self.retries.fatal_load = fatal_load;
+        self.retries.was_given_up = was_given_up;
         let reply = reply?;
         if !reply.error.is_empty() {
             return Err(invalid(format!(

@@ -120,11 +120,6 @@ impl Holds {
         cost(holders.iter_mut().map(|holder| &mut holder.baseline), usage)
     }
 
-    /// Returns the bytes that clients have put since the process started. The cost of a hold grows with them.
-    pub(crate) fn put_bytes(&self) -> u64 {
-        self.store.put_bytes()
-    }
-
     /// Returns the number of registered readers.
     pub(crate) fn count(&self) -> usize {
         self.holders.lock().len()
