@@ -228,7 +228,6 @@ impl Health {
         let links = self.links.lock();
         (report.dials_only, report.dialed_only_by) = links.one_way(now);
         report.links = links.two_way(now).map(|(peer, _)| peer).collect();
-        report.short_voters = rooms::short_voters(&voters, &links, now);
         // A release that sends no report is taken to be healthy and connected to all.
         let neighbors: Vec<_> = links
             .two_way(now)

@@ -101,23 +101,10 @@ pub(crate) struct Report {
     /// The bytes that it can still write. Releases before 0.6.0 send none.
     #[prost(uint64, optional, tag = "31")]
     pub(crate) room_bytes: Option<u64>,
-    /// The voters that it reaches and that are short of space. A follower that is cut off from one of them learns of it from the leader.
-    #[prost(message, repeated, tag = "32")]
-    pub(crate) short_voters: Vec<ShortVoter>,
+    // Release 0.6.0 uses tag 32.
     /// If it leads, the followers that are so far behind that their space does not count.
     #[prost(fixed64, repeated, tag = "33")]
     pub(crate) lagging_followers: Vec<u64>,
-}
-
-/// What a voter has reported to the sender about its space.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct ShortVoter {
-    #[prost(fixed64, tag = "1")]
-    pub(crate) id: u64,
-    #[prost(enumeration = "Pressure", tag = "2")]
-    pub(crate) pressure: i32,
-    #[prost(uint64, tag = "3")]
-    pub(crate) room_bytes: u64,
 }
 
 impl Report {
@@ -161,8 +148,6 @@ impl Report {
             list.truncate(MEMBERS_MAX);
             list.shrink_to_fit();
         }
-        self.short_voters.truncate(MEMBERS_MAX);
-        self.short_voters.shrink_to_fit();
         self
     }
 

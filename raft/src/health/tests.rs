@@ -6,7 +6,6 @@ use tokio::time::advance;
 
 use super::*;
 use crate::runtime::executor::Next;
-use crate::space::decision::{Pressure, Room};
 use crate::type_config::{Membership, PeerNode, StoredMembership};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -237,22 +236,6 @@ async fn a_voter_counts_towards_the_space_of_a_quorum_while_the_leader_reaches_i
     assert_eq!([Some(2), Some(1), None].map(counted), [2, 1, 1]);
     three.run(5, without(&[(1, 3), (2, 3)])).await;
     assert_eq!(counted(Some(2)), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_leader_relays_a_lack_of_space_for_as_long_as_it_lasts() {
-    let three = Members::new(3);
-    let room = |pressure, bytes| Room {
-        pressure,
-        bytes: Some(bytes),
-        reserve_bytes: 0,
-    };
-    let (full, ample) = (room(Pressure::Full, 5), room(Pressure::None, 1 << 40));
-    for (own, relayed) in [(full, full), (ample, Room::default())] {
-        three.0[2].disk.set_space(None, own);
-        three.run(2, without(&[(1, 3)])).await;
-        assert_eq!(three.0[0].rooms_of_voters(Some(2)).1[1], Some(relayed));
-    }
 }
 
 #[tokio::test(start_paused = true)]
