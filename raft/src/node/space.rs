@@ -97,9 +97,15 @@ impl Node {
         Some(self.inner.space.write_rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 
-    /// Returns the newest [`ClusterDecision::refuses_large_puts`].
+    /// Returns the newest [`ClusterDecision::disks_are_full`].
+    pub fn disks_are_full(&self) -> bool {
+        self.inner.space.decision.borrow().cluster.disks_are_full
+    }
+
+    /// The name of [`Node::disks_are_full`] in release 0.6.0.
+    #[doc(hidden)]
     pub fn refuses_large_puts(&self) -> bool {
-        self.inner.space.decision.borrow().cluster.refuses_large_puts
+        self.disks_are_full()
     }
 
     /// Returns the newest measurements of the file systems of the database and of the log, in that order.

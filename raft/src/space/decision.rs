@@ -53,10 +53,10 @@ pub(crate) enum Pressure {
     Short = 1,
     /// Less than twice the reserve is left.
     Critical = 2,
-    /// Less than the reserve is left.
-    Full = 3,
-    /// Not even small writes fit. On a volume that other programs have filled, those may use a part of the reserve.
-    Exhausted = 4,
+    /// Only in reports of release 0.6.0, whose members then refuse large puts. It counts as [`Pressure::Critical`].
+    NearlyFull = 3,
+    /// Puts no longer fit.
+    Full = 4,
 }
 
 /// What a member reports to its peers about its space.
@@ -149,7 +149,8 @@ pub struct ClusterDecision {
     pub history_fills_disks: bool,
     /// Whether puts must be refused, because the disk of a voter that the quorum needs is full.
     pub disks_are_full: bool,
-    /// Whether all but small puts must be refused, because such a disk has less than its reserve.
+    /// The same as `disks_are_full`, because the size of a put does not matter.
+    #[doc(hidden)]
     pub refuses_large_puts: bool,
     /// The rate that writes must not exceed, so that the members can act before a disk is full.
     pub write_bytes_per_second: Option<u64>,
@@ -236,19 +237,16 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
 
     let left = without_log.saturating_add(facts.pinned.bytes);
     let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
-    // A reader that has caused no growth still goes if only its pages keep puts from being refused.
-    let spares_puts = without_log < reserve + smallest_log && left >= reserve + smallest_log;
-    decision.gives_up_oldest_hold = keeps_too_much(facts.pinned.growth_bytes) || spares_puts;
     // If other programs have taken most of the volume, the database is small and needs less than the reserve to keep running.
-    // Small writes may use the difference. Large writes could fill the disk between two measurements.
     let own_bytes = free.saturating_add(facts.used_bytes + shared_log);
-    let last_reserve = (own_bytes / 8).clamp(reserve / 4, reserve);
+    let full_bytes = (own_bytes / 8).clamp(reserve / 4, reserve) + smallest_log;
+    // A reader that has caused no growth still goes if only its pages keep puts from being refused.
+    let spares_puts = without_log < full_bytes && left >= full_bytes;
+    decision.gives_up_oldest_hold = keeps_too_much(facts.pinned.growth_bytes) || spares_puts;
     decision.hurries = without_log < (facts.used_bytes / 2).max(2 * reserve);
     decision.room.pressure = if facts.is_rewriting {
         Pressure::None
-    } else if left < last_reserve + smallest_log {
-        Pressure::Exhausted
-    } else if left < reserve + smallest_log {
+    } else if left < full_bytes {
         Pressure::Full
     } else if left < 2 * reserve {
         Pressure::Critical
@@ -294,14 +292,11 @@ fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     let is_worth_it = history >= free / 3 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
     // On a volume that something else has filled, puts would be refused even without the history.
     let can_help = free.saturating_add(facts.on_disk(history)) >= needed.reserve_bytes && history > 0;
-    let costs_quorum = |pressure| {
-        let full = under(pressure);
-        full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN)
-    };
+    let full = under(Pressure::Full);
     let cluster = &mut decision.cluster;
-    cluster.disks_are_full = costs_quorum(Pressure::Exhausted);
-    cluster.refuses_large_puts = costs_quorum(Pressure::Full);
-    cluster.history_fills_disks = can_help && ((is_short && is_worth_it) || cluster.refuses_large_puts);
+    cluster.disks_are_full = full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN);
+    cluster.refuses_large_puts = cluster.disks_are_full;
+    cluster.history_fills_disks = can_help && ((is_short && is_worth_it) || cluster.disks_are_full);
     cluster.write_bytes_per_second = (free < UNPACED_BYTES).then_some((free / FILL_SECONDS_MIN).max(1));
 }
 

@@ -41,10 +41,6 @@ fn given_up(facts: &Facts) -> String {
             "history",
         ),
         (decision.cluster.disks_are_full, "puts"),
-        (
-            decision.cluster.refuses_large_puts && !decision.cluster.disks_are_full,
-            "large-puts",
-        ),
     ];
     let names: Vec<_> = all
         .into_iter()
@@ -75,7 +71,7 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         // Another program has filled the volume.
         ([120, 30, 20, 10, 20], ""),
         ([20, 10, 0, 3, 2], "log puts"),
-        ([30, 6, 0, 3, 2], "large-puts"),
+        ([30, 6, 0, 3, 2], ""),
         ([120, 30, 0, 200, 20], "history"),
         ([10, 2, 0, 99, 2], "puts"),
         ([10, 2, 0, 100, 2], "history puts"),
@@ -118,7 +114,7 @@ fn a_reader_that_has_caused_no_growth_goes_only_in_place_of_puts() {
         (300, 900, ""),
         (100, 900, ""),
         (99, 900, "hold"),
-        (10, 20, "puts"),
+        (10, 5, "puts"),
     ] {
         let mut facts = member([free, 0, pinned, 0, 100]);
         facts.pinned.growth_bytes = 0;
@@ -167,7 +163,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
     let (ample, short, full) = (
         room(Pressure::None, 1 << 40),
         room(Pressure::Short, 300),
-        room(Pressure::Exhausted, 50),
+        room(Pressure::Full, 50),
     );
     let (old_release, down) = (Some(Room::default()), None);
     for (own_free, is_voter, others, expected, rate) in [
@@ -184,7 +180,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         (
             1 << 40,
             true,
-            vec![room(Pressure::Exhausted, 5 << 20), down],
+            vec![room(Pressure::Full, 5 << 20), down],
             "",
             Some(1 << 20),
         ),

@@ -180,7 +180,7 @@ async fn a_member_starts_on_a_volume_without_a_free_byte_and_takes_writes() {
 }
 
 #[tokio::test]
-async fn small_puts_go_on_when_another_program_leaves_less_than_the_reserve() {
+async fn puts_are_refused_while_another_program_leaves_no_space_for_them() {
     let Some(fixture) = Fixture::new().await else {
         return skip(NEEDS);
     };
@@ -188,22 +188,19 @@ async fn small_puts_go_on_when_another_program_leaves_less_than_the_reserve() {
         fixture.member.client(),
         File::create(fixture.path("filler")).unwrap(),
     );
-    let put = async |bytes| client.put_request(put_leased("k", vec![1; bytes], 0)).await;
+    let put = async || client.put_request(put_leased("k", vec![1; 100], 0)).await;
     // The member releases its spare segments, and the other program takes those too.
-    eventually("a refusal of large puts", async || {
+    eventually("the alarm", async || {
         let space = rustix::fs::fstatvfs(&filler).unwrap();
-        let surplus = (space.f_bavail * space.f_frsize).saturating_sub(5 << 20);
-        // It takes half at a time, because the member may allocate a segment meanwhile.
-        io::copy(&mut io::repeat(1).take(surplus / 2), &mut filler).unwrap();
-        put(8192)
-            .await
-            .is_err_and(|error| error.code() == Code::ResourceExhausted)
+        let surplus = (space.f_bavail * space.f_frsize).saturating_sub(1 << 20);
+        // It takes a part at a time, because the member may allocate a segment meanwhile.
+        io::copy(&mut io::repeat(1).take(surplus / 8), &mut filler).unwrap();
+        !client.status().await.unwrap().errors.is_empty()
     })
     .await;
-    fixture.member.logs("refusing large puts").await;
-    eventually("a small put", async || put(100).await.is_ok()).await;
+    assert_eq!(put().await.unwrap_err().code(), Code::ResourceExhausted);
     filler.set_len(0).unwrap();
-    eventually("a large put", async || put(8192).await.is_ok()).await;
+    eventually("a put", async || put().await.is_ok()).await;
 }
 
 #[tokio::test]

@@ -166,16 +166,10 @@ pub async fn watch(context: Arc<ServiceContext>) {
 }
 
 async fn watch_disks(context: &ServiceContext) {
-    let (mut warned, mut was_refusing) = (Vec::new(), false);
+    let mut warned = Vec::new();
     loop {
         volumes::log_new_warnings(context, &mut warned);
         let decision = context.node.next_space_decision().await;
-        if decision.refuses_large_puts && !was_refusing {
-            tracing::warn!(
-                "refusing large puts, because the disk of a voter that the quorum needs is nearly full"
-            );
-        }
-        was_refusing = decision.refuses_large_puts;
         // Only the leader knows which voters a commit needs. A follower may merely be cut off from one of them.
         if decision.disks_are_full && context.node.status().is_leader() {
             raise_alarm(context, "the disk of a voter that the quorum needs is full").await;

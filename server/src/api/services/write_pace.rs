@@ -20,7 +20,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 /// Lowest rate, in bytes per second. Small writes, such as those of leader elections, then still pass.
 const RATE_MIN: u64 = 32 * 1024;
 
-/// Cost up to which a write may overtake the waiting ones and use a part of the disks' reserve, in bytes.
+/// Cost up to which a write may overtake the waiting ones, in bytes.
 const SMALL_BYTES_MAX: u64 = 4 * 1024;
 
 /// Divisor of the rate for the writes that overtake. The token bucket counts their bytes once they are applied.
@@ -48,12 +48,12 @@ impl WritePace {
 
     /// Waits until a write of `cost` bytes may proceed. It fails if the member's backlog of waiting requests is full.
     pub(super) async fn wait(&self, context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
-        if current_rate(context, cost)?.is_none_or(|rate| self.try_overtake(cost, rate, Instant::now())) {
+        if current_rate(context)?.is_none_or(|rate| self.try_overtake(cost, rate, Instant::now())) {
             return Ok(());
         }
         let turn = async {
             let mut bucket = self.bucket.lock().await;
-            let Some(rate) = current_rate(context, cost)? else {
+            let Some(rate) = current_rate(context)? else {
                 return Ok(());
             };
             let (now, put_bytes) = (Instant::now(), context.reader().put_bytes());
@@ -72,21 +72,13 @@ impl WritePace {
     }
 }
 
-/// Returns the bytes per second that writes must not exceed, if there is a limit. It fails if the disks have no room for a write of
-/// `cost` bytes.
-fn current_rate(context: &ServiceContext, cost: u64) -> Result<Option<u64>, ClientError> {
-    let rate = context.node.write_bytes_per_second();
-    // Apply would refuse the write too, but only after it has taken space in the log.
-    if rate.is_some()
-        && !context.reader().quota_alarms().is_empty()
-        && context.node.space_decision().disks_are_full
-    {
+/// Returns the bytes per second that writes must not exceed, if there is a limit. It fails if the disks are full.
+fn current_rate(context: &ServiceContext) -> Result<Option<u64>, ClientError> {
+    // The alarm would refuse the write too, but only at its apply, after it has taken space in the log.
+    if context.node.disks_are_full() {
         return Err(ClientError::NoSpace);
     }
-    if cost > SMALL_BYTES_MAX && context.node.refuses_large_puts() {
-        return Err(ClientError::NoSpace);
-    }
-    Ok(rate)
+    Ok(context.node.write_bytes_per_second())
 }
 
 fn time_for(bytes: u64, rate: u64) -> Duration {
