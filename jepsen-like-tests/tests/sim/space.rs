@@ -114,11 +114,6 @@ fn a_follower_replays_the_history_that_nearly_filled_a_disk_of_its_size() {
 }
 
 #[test]
-fn appends_that_a_snapshot_has_overtaken_do_not_fill_the_disk_beside_it() {
-    assert_all_keep_running(2143, [AMPLE_MIB, 16, 16]);
-}
-
-#[test]
 fn one_snapshot_is_enough_on_a_link_that_just_keeps_up_with_the_writes() {
     let report = run([AMPLE_MIB; 3], |setup| {
         (setup.client_compacts, setup.has_slow_follower) = (true, true);

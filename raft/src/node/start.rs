@@ -518,7 +518,6 @@ fn start_peer_service(
         executor: environment.executor.clone(),
         snapshot_directory: parent(&config.database()).to_owned(),
         snapshots_begun: 0.into(),
-        tight_snapshot: watch::Sender::default(),
         intake: state.space.intake.clone(),
         evidence: consensus.evidence.clone(),
         vote_lease: VoteLease {

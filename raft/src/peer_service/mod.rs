@@ -65,8 +65,6 @@ pub(crate) struct PeerService {
     pub(crate) snapshot_directory: PathBuf,
     /// The number of snapshot transfers to this member that have begun.
     pub(crate) snapshots_begun: AtomicU64,
-    /// The number and the leader's vote of the transfer in progress, if the disk has no room for appends beside it.
-    pub(crate) tight_snapshot: watch::Sender<Option<(u64, Vote)>>,
     pub(crate) intake: Arc<Intake>,
     /// Where the handlers record the leader's messages and broken connections.
     pub(crate) evidence: Arc<LeaderEvidence>,

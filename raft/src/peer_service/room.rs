@@ -3,68 +3,19 @@
 use openraft::entry::RaftEntry;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 
 use super::PeerService;
 use crate::codec::payload_bytes;
 use crate::metrics::InFlight;
-use crate::network::session::BYTES_IN_FLIGHT_MAX;
-use crate::type_config::{Entry, TypeConfig, Vote};
+use crate::type_config::{Entry, TypeConfig};
 
 /// Size of the parts of an append that does not fit as a whole. A compaction in one part can then free the space for the next.
 const PART_BYTES: u64 = 128 * 1024;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// Keeps the free disk space for the snapshot transfer with this number, until it is dropped.
-pub(super) struct Reservation<'a> {
-    tight_snapshot: &'a watch::Sender<Option<(u64, Vote)>>,
-    transfer: u64,
-}
-
-impl Drop for Reservation<'_> {
-    fn drop(&mut self) {
-        self.tight_snapshot.send_if_modified(|tight| {
-            tight
-                .take_if(|(transfer, _)| *transfer == self.transfer)
-                .is_some()
-        });
-    }
-}
-
 impl PeerService {
-    /// If space is tight for a snapshot of `bytes` from the leader of `vote`, releases space and makes that leader's appends wait.
-    ///
-    /// The leader sent those appends before the snapshot, which supersedes them. They would only compete with it for the disk.
-    pub(super) async fn reserve_for_snapshot(
-        &self,
-        transfer: u64,
-        vote: Vote,
-        bytes: u64,
-    ) -> Reservation<'_> {
-        // The budget is in bytes of entries. Those take space in the log too, and a snapshot does not.
-        let needed = bytes / 2 + BYTES_IN_FLIGHT_MAX as u64;
-        let (is_tight, tight_snapshot) = (!self.intake.allows(needed), &self.tight_snapshot);
-        tight_snapshot.send_replace(is_tight.then_some((transfer, vote)));
-        let reservation = Reservation {
-            tight_snapshot,
-            transfer,
-        };
-        if is_tight {
-            self.intake.make_room(needed).await;
-        }
-        reservation
-    }
-
-    /// Waits while a snapshot from the leader of `vote` has a [`Reservation`].
-    async fn yield_to_snapshot(&self, vote: Vote) {
-        let may_append = |tight: &Option<(u64, Vote)>| tight.is_none_or(|(_, sender)| sender != vote);
-        if !may_append(&self.tight_snapshot.borrow()) {
-            let _waiting = InFlight::new(&self.context.health.paced_appends);
-            drop(self.tight_snapshot.subscribe().wait_for(may_append).await);
-        }
-    }
-
     /// Appends the entries of `request`, and waits for disk space first if necessary.
     ///
     /// The appends of one connection share the lock `order`. It is fair, so no append overtakes one that waits.
@@ -75,7 +26,6 @@ impl PeerService {
     ) -> Result<AppendResult<TypeConfig>, RaftError<TypeConfig>> {
         let turn = order.lock().await;
         let _admitted = loop {
-            self.yield_to_snapshot(request.vote).await;
             if let Some(admitted) = self.intake.try_take(bytes_of(&request)) {
                 break admitted;
             }

@@ -131,7 +131,6 @@ impl PeerService {
         let (disk, target) = (self.disk.clone(), path.to_owned());
         let began = Instant::now();
         let transfer = self.snapshots_begun.fetch_add(1, Ordering::Relaxed) + 1;
-        let _reservation = self.reserve_for_snapshot(transfer, vote, total_bytes).await;
         let (mut progress, mut received_bytes) = (Progress::new(0, began), 0);
         tracing::info!("total-bytes" = total_bytes, "receiving database snapshot");
         let mut image = self

@@ -60,7 +60,7 @@ impl Intake {
     }
 
     /// Whether the budget has `bytes`.
-    pub(crate) fn allows(&self, bytes: u64) -> bool {
+    fn allows(&self, bytes: u64) -> bool {
         self.totals.lock().allow(bytes)
     }
 
@@ -83,7 +83,7 @@ impl Intake {
     }
 
     /// Waits until the budget has `bytes`, or until the member has released all the space that it can.
-    pub(crate) async fn make_room(&self, bytes: u64) {
+    async fn make_room(&self, bytes: u64) {
         let (request, mut released) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();
