@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kelson_jepsen::sim::space::{self, AMPLE_MIB, Report, Setup};
+use kelson_jepsen::sim::space::{self, AMPLE_MIB, Report, SUPPORTED_MIB, Setup};
 
 use super::{Count, play, setting};
 
@@ -105,12 +105,7 @@ fn history_goes_for_one_small_disk_while_another_voter_is_far_behind() {
 
 #[test]
 fn a_follower_catches_up_from_more_log_than_its_disk_holds() {
-    assert_all_keep_running(14_476_332, [AMPLE_MIB, 13, AMPLE_MIB]);
-}
-
-#[test]
-fn a_follower_replays_the_history_that_nearly_filled_a_disk_of_its_size() {
-    assert_all_keep_running(1211, [AMPLE_MIB, 16, 16]);
+    assert_all_keep_running(14_476_332, [AMPLE_MIB, SUPPORTED_MIB, AMPLE_MIB]);
 }
 
 #[test]

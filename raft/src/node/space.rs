@@ -33,7 +33,7 @@ const DECIDE_EVERY: Duration = Duration::from_secs(1);
 /// Interval between two decisions while a few seconds of writes could use up the space.
 const DECIDE_URGENTLY_EVERY: Duration = Duration::from_millis(100);
 
-/// Time after which a hurried compaction returns to its usual pace, unless space is still short. Each part of an append
+/// Time after which a hurried compaction returns to its usual pace, unless space is still short. An append
 /// also waits for space at most this long, so that stalled housekeeping does not stop replication.
 const HURRY_MAX: Duration = Duration::from_secs(5);
 
