@@ -19,7 +19,7 @@ use super::purge::matched_indexes;
 use crate::environment::Environment;
 use crate::health::Health;
 use crate::log::LogStorage;
-use crate::space::decision::{Data, Decision, Facts, LongReads, UNPACED_BYTES, decide};
+use crate::space::decision::{Data, Decision, Facts, LongReads, decide};
 use crate::space::holds::Holds;
 use crate::space::intake::Intake;
 use crate::space::lag::{LagTracker, LogState};
@@ -161,7 +161,10 @@ impl SpaceKeeper {
             let is_urgent = facts.data.is_deleting
                 || decision.cluster.history_fills_quota
                 || decision.cluster.write_bytes_per_second.is_some()
-                || decision.room.bytes.is_some_and(|bytes| bytes < UNPACED_BYTES);
+                || decision
+                    .room
+                    .bytes
+                    .is_some_and(|bytes| bytes < DiskSpace::PACED_BELOW_BYTES);
             self.state.intake.renew(logged_bytes, decision.intake_bytes);
             self.publish(facts, decision);
             let pause = if is_urgent {

@@ -201,7 +201,7 @@ impl PeerService {
 fn check_space(disk: &dyn Disk, directory: PathBuf) -> Result<(), Fault> {
     match disk.space(&directory) {
         // A snapshot may use most of the reserve, because it can replace a much larger database.
-        Ok(space) if space.free_bytes < space.reserve_bytes() / 4 => Err(Fault::Unusable {
+        Ok(space) if space.free_bytes < space.last_reserve_bytes() => Err(Fault::Unusable {
             path: directory,
             what: "the disk has no space for the snapshot beside the database; enlarge it, or compact the cluster".to_owned(),
         }),

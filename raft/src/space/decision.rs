@@ -40,8 +40,31 @@ const SEGMENT_SHRINK_FACTOR: u64 = 64;
 const FILL_SECONDS_MIN: u64 = 5;
 /// Room below which a full voter cannot take the paced writes until an unreachable voter returns.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
-/// Free space from which writes are not paced, because no cluster is fast enough to need it.
-pub(crate) const UNPACED_BYTES: u64 = 2 << 30;
+
+/// Bytes of the database's free pages that count for each free byte of the volume. The log and the small files cannot use those pages.
+const REUSABLE_PER_FREE_BYTE_MAX: u64 = 16;
+/// Bytes of the database for each byte that is left, above which space is short. It then takes 80% of what it can get.
+const SHORT_USED_PER_FREE_BYTE: u64 = 4;
+/// The same, above which rows are deleted at full speed.
+const HURRIED_USED_PER_FREE_BYTE: u64 = 2;
+/// Number of reserves below which space is critical.
+const CRITICAL_RESERVES: u64 = 2;
+/// Divisor of the reserve that paced writes approach. It lies within the reserve, so that they are refused instead of slowing down for ever.
+const PACED_RESERVE_DIVISOR: u64 = 2;
+/// Divisor of the log's size that gives what a log on its own volume can release in time.
+const RELEASABLE_LOG_DIVISOR: u64 = 2;
+/// Free bytes for each byte of history above which a compaction is not worth its cost.
+const FREE_PER_HISTORY_BYTE_MAX: u64 = 3;
+/// Divisor of the member's own share of a volume that gives its reserve, if other programs have taken the rest.
+const OWN_RESERVE_DIVISOR: u64 = 8;
+/// Divisor of the reserve that a follower keeps from entries. One that is held back needlessly falls behind, and has no room for a snapshot.
+const INTAKE_RESERVE_DIVISOR: u64 = 8;
+/// Bytes that an entry takes in the database for each of its own, unless its values are tiny.
+const DATABASE_BYTES_PER_ENTRY_BYTE: u64 = 2;
+/// Divisor of the free space that a follower may accept between two decisions. The rest is for the database and for spare segments.
+const INTAKE_DIVISOR: u64 = 4;
+/// Divisor of the reserve that a follower may always have pending, so that small writes do not each wait for a checkpoint.
+const SMALL_WRITES_DIVISOR: u64 = 128;
 
 /// How close the database itself is to filling its volume. Peers exchange the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
@@ -212,20 +235,27 @@ pub(crate) fn log_limit(volume: DiskSpace, log_bytes: u64, segment_bytes: u64) -
 
 /// Adds what the database's `volume` demands to `decision`.
 fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
-    // The log and the small files cannot use the database's free pages, so those count only beside some free space.
-    let reusable = facts.reusable_bytes.min(volume.free_bytes.saturating_mul(16));
+    let reusable = facts
+        .reusable_bytes
+        .min(volume.free_bytes.saturating_mul(REUSABLE_PER_FREE_BYTE_MAX));
     let free = volume.free_bytes.saturating_add(reusable);
     let (shared_log, log_room) = match facts.log_volume {
         Some(log) if log.device == volume.device => (facts.log_bytes, u64::MAX),
-        Some(log) => (0, log.free_bytes.saturating_add(facts.log_bytes / 2)),
+        Some(log) => (
+            0,
+            log.free_bytes
+                .saturating_add(facts.log_bytes / RELEASABLE_LOG_DIVISOR),
+        ),
         None => (0, u64::MAX),
     };
     let reserve = volume.reserve_bytes();
-    // Paced writes approach this bound. It lies within the reserve, so that they are refused instead of slowing down for ever.
-    let writable = free.saturating_sub(facts.pending_bytes + reserve / 2);
+    let writable = free.saturating_sub(facts.pending_bytes + reserve / PACED_RESERVE_DIVISOR);
     decision.room.bytes = Some(writable.min(log_room));
     decision.room.reserve_bytes = reserve;
-    decision.intake_bytes = Some(intake_bytes(facts, free.saturating_sub(reserve / 8)));
+    decision.intake_bytes = Some(intake_bytes(
+        facts,
+        free.saturating_sub(reserve / INTAKE_RESERVE_DIVISOR),
+    ));
 
     let without_log = free
         .saturating_add(shared_log)
@@ -239,18 +269,20 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
     // If other programs have taken most of the volume, the database is small and needs less than the reserve to keep running.
     let own_bytes = free.saturating_add(facts.used_bytes + shared_log);
-    let full_bytes = (own_bytes / 8).clamp(reserve / 4, reserve) + smallest_log;
+    let full_bytes =
+        (own_bytes / OWN_RESERVE_DIVISOR).clamp(volume.last_reserve_bytes(), reserve) + smallest_log;
     // A reader that has caused no growth still goes if only its pages keep puts from being refused.
     let spares_puts = without_log < full_bytes && left >= full_bytes;
     decision.gives_up_oldest_hold = keeps_too_much(facts.pinned.growth_bytes) || spares_puts;
-    decision.hurries = without_log < (facts.used_bytes / 2).max(2 * reserve);
+    decision.hurries =
+        without_log < (facts.used_bytes / HURRIED_USED_PER_FREE_BYTE).max(CRITICAL_RESERVES * reserve);
     decision.room.pressure = if facts.is_rewriting {
         Pressure::None
     } else if left < full_bytes {
         Pressure::Full
-    } else if left < 2 * reserve {
+    } else if left < CRITICAL_RESERVES * reserve {
         Pressure::Critical
-    } else if left < facts.used_bytes / 4 {
+    } else if left < facts.used_bytes / SHORT_USED_PER_FREE_BYTE {
         Pressure::Short
     } else {
         Pressure::None
@@ -258,17 +290,16 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
 }
 
 /// Returns how many bytes of entries a follower may accept, if its database can grow by `database_bytes`.
-///
-/// Entries may use most of the reserve. A follower that is held back needlessly falls behind, and has no room for a snapshot.
 fn intake_bytes(facts: &Facts, database_bytes: u64) -> u64 {
-    // An entry takes up to twice its size in the database, unless its values are tiny.
-    let for_database = database_bytes.saturating_sub(facts.pending_bytes.saturating_mul(2));
+    let for_database =
+        database_bytes.saturating_sub(facts.pending_bytes.saturating_mul(DATABASE_BYTES_PER_ENTRY_BYTE));
     // The log cannot use the database's free pages. Pending entries get half of its space, which leaves the rest for spare segments.
     let log_bytes = facts.log_volume.map_or(u64::MAX, |log| log.free_bytes);
     let for_log = log_bytes.saturating_sub(facts.pending_bytes);
-    // Small writes must not each wait for a checkpoint.
-    let small_writes = facts.data_volume.map_or(0, |volume| volume.reserve_bytes() / 128);
-    (for_database.min(for_log) / 4).max(small_writes.saturating_sub(facts.pending_bytes))
+    let small_writes = facts
+        .data_volume
+        .map_or(0, |volume| volume.reserve_bytes() / SMALL_WRITES_DIVISOR);
+    (for_database.min(for_log) / INTAKE_DIVISOR).max(small_writes.saturating_sub(facts.pending_bytes))
 }
 
 /// Adds to `decision` what the cluster must do so that a quorum of its voters keeps running.
@@ -289,7 +320,8 @@ fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     // An unreachable voter may only be restarting, so it counts as lost only beside a disk that is about to be full.
     let is_short = under(Pressure::Short) > voters - quorum || under(Pressure::Critical) > dispensable;
     let history = facts.data.history_bytes();
-    let is_worth_it = history >= free / 3 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
+    let is_worth_it = history >= free / FREE_PER_HISTORY_BYTE_MAX
+        && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
     // On a volume that something else has filled, puts would be refused even without the history.
     let can_help = free.saturating_add(facts.on_disk(history)) >= needed.reserve_bytes && history > 0;
     let full = under(Pressure::Full);
@@ -297,7 +329,8 @@ fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     cluster.disks_are_full = full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN);
     cluster.refuses_large_puts = cluster.disks_are_full;
     cluster.history_fills_disks = can_help && ((is_short && is_worth_it) || cluster.disks_are_full);
-    cluster.write_bytes_per_second = (free < UNPACED_BYTES).then_some((free / FILL_SECONDS_MIN).max(1));
+    cluster.write_bytes_per_second =
+        (free < DiskSpace::PACED_BELOW_BYTES).then_some((free / FILL_SECONDS_MIN).max(1));
 }
 
 /// Adds what the quota demands to `decision`.

@@ -10,10 +10,6 @@ use kelson_storage::error::Fault;
 
 use crate::config::Config;
 
-/// Most space that backups leave free on a file system that also holds the member's data, in bytes. A member stops
-/// when its disk is full.
-const MARGIN_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-
 /// Returns the bytes that this process can still write to the file system of `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(RealDisk::new().space(path)?.free_bytes)
@@ -38,7 +34,7 @@ pub(crate) fn check_reserve(path: &Path, own: &[PathBuf], bytes: u64) -> Result<
         return Ok(());
     }
     let space = RealDisk::new().space(path).map_err(failed)?;
-    let (free, margin) = (space.free_bytes, space.margin_bytes().min(MARGIN_BYTES_MAX));
+    let (free, margin) = (space.free_bytes, space.backup_margin_bytes());
     if free >= bytes.saturating_add(margin) {
         return Ok(());
     }

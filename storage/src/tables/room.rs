@@ -7,9 +7,6 @@ use super::Tables;
 use super::schema::counts::Counts;
 use crate::error::Fault;
 
-/// Free space that the copy leaves to the WAL and the database, or a tenth of the file system if that is less.
-const RESERVE_BYTES: u64 = 256 * 1024 * 1024;
-
 /// A copy's pages take less than this many times the bytes of its rows: two adjacent leaves hold more than one page of rows,
 /// and encryption less than doubles a row.
 const PAGE_BYTES_PER_ROW_BYTE_MAX: u64 = 4;
@@ -57,7 +54,7 @@ impl Tables {
         let Ok(space) = self.disk.space(self.path.parent().unwrap_or(&self.path)) else {
             return Ok(());
         };
-        let needed = bytes + RESERVE_BYTES.min(space.total_bytes / 10);
+        let needed = bytes + space.rewrite_reserve_bytes();
         if space.free_bytes >= needed {
             return Ok(());
         }

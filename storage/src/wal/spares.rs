@@ -368,7 +368,7 @@ impl Spares {
         // A spare can wait, whereas the database and the member's small files need the last space to keep it running.
         let takes_the_rest = |space: DiskSpace| {
             let lacks_bytes =
-                space.total_bytes > 0 && space.free_bytes < self.segment_bytes + space.reserve_bytes() / 4;
+                space.total_bytes > 0 && space.free_bytes < self.segment_bytes + space.last_reserve_bytes();
             lacks_bytes || space.free_inodes.is_some_and(|free| free <= INODES_LEFT)
         };
         if self.disk.space(&self.directory).is_ok_and(takes_the_rest) {

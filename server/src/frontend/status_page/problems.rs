@@ -1,7 +1,7 @@
 //! Decides what in a report needs attention, so that the page and `kelson status` agree. The alert rules in
 //! `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
 
-use kelson_storage::limits::WAL_SEGMENT_BYTES;
+use kelson_storage::disk::DiskSpace;
 
 use super::report::{FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
 use super::units::{bytes, micros, percent, seconds};
@@ -20,14 +20,6 @@ const ARCHIVE_SECONDS: u64 = 300;
 /// Median fsync latency from which a disk is slow, in microseconds: the default heartbeat interval, and several times
 /// what a rotating disk takes.
 const SLOW_FSYNC_US: u64 = 100_000;
-/// Free space below which a disk is full: the next WAL segment may not fit.
-const FULL_BYTES: u64 = WAL_SEGMENT_BYTES;
-/// Free space below which a disk of any size is nearly full.
-const NEARLY_FULL_BYTES: u64 = 4 * WAL_SEGMENT_BYTES;
-/// Share of free space below which a disk is nearly full, in percent, unless [`AMPLE_BYTES`] are free.
-const NEARLY_FULL_PERCENT: u64 = 10;
-/// Free space that is enough on a disk of any size: 5 times the default quota.
-const AMPLE_BYTES: u64 = 10 << 30;
 /// Remaining validity below which a certificate is a problem: 28 days. Tools usually renew a 90-day certificate with 30
 /// days left, so a longer time would report a rotation that works.
 const EXPIRY_SECONDS: u64 = 28 * 24 * 3600;
@@ -190,11 +182,10 @@ fn disk_speed(member: &Member, name: &str) -> Option<Problem> {
 
 fn disk_space(member: &Member, name: &str) -> Option<Problem> {
     let (free, total) = member.disk_free_bytes.zip(member.disk_total_bytes)?;
-    let wanted = (total / 100 * NEARLY_FULL_PERCENT).clamp(NEARLY_FULL_BYTES, AMPLE_BYTES);
-    if free >= wanted {
+    if free >= DiskSpace::new(free, total).warning_bytes() {
         return None;
     }
-    let is_full = free < FULL_BYTES;
+    let is_full = free < DiskSpace::CRITICAL_BYTES;
     let text = format!(
         "The disk of member {name} is {}: {} ({}) is free, and the member stops when a write fails.",
         if is_full { "full" } else { "nearly full" },
