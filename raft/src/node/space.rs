@@ -19,7 +19,7 @@ use super::purge::matched_indexes;
 use crate::environment::Environment;
 use crate::health::Health;
 use crate::log::LogStorage;
-use crate::space::decision::{Data, Decision, Facts, LongReads, decide};
+use crate::space::decision::{Data, Decision, Facts, LongReads, Pressure, decide};
 use crate::space::holds::Holds;
 use crate::space::intake::Intake;
 use crate::space::lag::{LagTracker, LogState};
@@ -106,6 +106,22 @@ impl Node {
     #[doc(hidden)]
     pub fn refuses_large_puts(&self) -> bool {
         self.disks_are_full()
+    }
+
+    /// Returns how close this member's database is to filling its volume: 0 if there is enough space, 1 if it is short, 2 if less
+    /// than twice the reserve is left, and 3 if puts no longer fit.
+    pub fn space_pressure(&self) -> u8 {
+        match self.inner.space.decision.borrow().room.pressure {
+            Pressure::None => 0,
+            Pressure::Short => 1,
+            Pressure::Critical | Pressure::NearlyFull => 2,
+            Pressure::Full => 3,
+        }
+    }
+
+    /// Returns the number of appends whose acknowledgement this member is holding back.
+    pub fn paced_appends(&self) -> u64 {
+        u64::try_from(self.inner.health.paced_appends.get()).unwrap_or(0)
     }
 
     /// Returns the newest measurements of the file systems of the database and of the log, in that order.

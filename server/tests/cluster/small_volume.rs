@@ -199,6 +199,22 @@ async fn puts_are_refused_while_another_program_leaves_no_space_for_them() {
     })
     .await;
     assert_eq!(put().await.unwrap_err().code(), Code::ResourceExhausted);
+    assert_eq!(fixture.member.metric("kelson_disk_space_pressure").await, 3);
+    assert!(
+        fixture
+            .member
+            .metric("kelson_disk_write_limit_bytes_per_second")
+            .await
+            > 0
+    );
+    let doctor = command(kelson())
+        .args(["doctor", "--endpoints", fixture.member.endpoint()])
+        .output();
+    let report = String::from_utf8(doctor.unwrap().stdout).unwrap();
+    assert!(
+        report.contains("puts are refused, and a disk is full"),
+        "{report}"
+    );
     filler.set_len(0).unwrap();
     eventually("a put", async || put().await.is_ok()).await;
 }

@@ -36,6 +36,7 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
 /// Returns the doctor's finding for a `problem` in `report`. `member_id` is the member at fault.
 fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding {
     let (is_fault, advice) = match problem.kind.as_str() {
+        "alarm" if problem.parts.as_ref().is_some_and(|parts| parts.remedy.is_some()) => (true, None),
         "alarm" if problem.text.starts_with("NOSPACE") => (
             true,
             Some(

@@ -18,6 +18,7 @@ pub(super) fn write(text: &mut Text, node: &Node) {
             health.leader_priority.number(),
         );
     }
+    space(text, node);
     let name = "kelson_server_last_election";
     text.family(
         name,
@@ -63,6 +64,25 @@ fn disk(text: &mut Text, health: &MemberHealth) {
             text.sample(name, &[], bytes);
         }
     }
+}
+
+/// Writes what a lack of space makes the member do.
+fn space(text: &mut Text, node: &Node) {
+    text.gauge(
+        "kelson_disk_space_pressure",
+        "0 with enough space for the database, 1 if it is short, 2 if it is critical, and 3 if puts no longer fit.",
+        node.space_pressure(),
+    );
+    text.gauge(
+        "kelson_disk_write_limit_bytes_per_second",
+        "The rate to which puts are paced, because a quorum has little free space; 0 without a limit.",
+        node.write_bytes_per_second().unwrap_or(0),
+    );
+    text.gauge(
+        "kelson_server_paced_appends",
+        "Appends of the leader that this member is holding back.",
+        node.paced_appends(),
+    );
 }
 
 fn links(text: &mut Text, node: &Node, health: &MemberHealth) {

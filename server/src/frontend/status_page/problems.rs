@@ -1,9 +1,10 @@
 //! Decides what in a report needs attention, so that the page and `kelson status` agree. The alert rules in
 //! `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
 
+use kelson_raft::space::QUOTA_ROOM_PERCENT;
 use kelson_storage::disk::DiskSpace;
 
-use super::report::{FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
+use super::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
 use super::units::{bytes, micros, percent, seconds};
 use crate::api::services::{ServiceContext, volumes};
 
@@ -31,15 +32,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
         let text = "No leader: this member cannot serve writes or linearizable reads.";
         problems.push(warning("no_leader", None, text).critical_if(true));
     }
-    for alarm in &report.alarms {
-        let advice = match alarm.alarm.as_str() {
-            "NOSPACE" => "puts are refused. Delete keys, compact, or raise the quota.",
-            _ => "requests are refused until it is disarmed.",
-        };
-        let name = report.name_of(&alarm.member_id);
-        let text = format!("{} alarm of member {name}: {advice}", alarm.alarm);
-        problems.push(warning_about("alarm", &alarm.member_id, text).critical_if(true));
-    }
+    problems.extend(report.alarms.iter().map(|raised| alarm(report, raised)));
     for member in &report.members {
         let name = report.name_of(&member.id);
         problems.extend(contact(report, member, name));
@@ -132,6 +125,29 @@ impl Problem {
         self.text = format!("{} {remedy}", self.text);
         self.parts.get_or_insert_default().remedy = Some(remedy.to_owned());
         self
+    }
+}
+
+fn alarm(report: &Report, alarm: &Alarm) -> Problem {
+    let about = |effect| {
+        let text = format!(
+            "{} alarm of member {}: {effect}",
+            alarm.alarm,
+            report.name_of(&alarm.member_id)
+        );
+        warning_about("alarm", &alarm.member_id, text).critical_if(true)
+    };
+    // An alarm does not record whether a disk or the quota has raised it.
+    let mut free = report.members.iter().filter_map(|member| member.disk_free_bytes);
+    let has_full_disk = free.any(|free| free < DiskSpace::CRITICAL_BYTES);
+    let fills_quota = report.database.quota_bytes.is_some_and(|quota| {
+        u128::from(report.database.in_use_bytes) * 100 >= u128::from(quota) * u128::from(QUOTA_ROOM_PERCENT)
+    });
+    match alarm.alarm.as_str() {
+        "NOSPACE" if has_full_disk && !fills_quota => about("puts are refused, and a disk is full.")
+            .with_remedy("Delete other files, enlarge the disk, or delete keys and compact."),
+        "NOSPACE" => about("puts are refused. Delete keys, compact, or raise the quota."),
+        _ => about("requests are refused until it is disarmed."),
     }
 }
 
@@ -297,7 +313,7 @@ fn compaction_near_quota(report: &Report) -> Option<Problem> {
         "History was discarded {} ago, because the database was near its quota or short of disk space.",
         seconds(age)
     );
-    let remedy = "Find the writer under \"Written most\" on the status page or with `kelson status`, or raise the quota.";
+    let remedy = "Find the writer under \"Written most\" on the status page or with `kelson status`, or raise the quota or enlarge the disk.";
     (age < NEAR_QUOTA_SECONDS)
         .then(|| warning("compaction_near_quota", Some(&report.member_id), text).with_remedy(remedy))
 }
@@ -463,6 +479,23 @@ mod tests {
                 (peer.disk_free_bytes, peer.disk_total_bytes) = (Some(free_mib << 20), Some(total_mib << 20));
             });
             assert_eq!(found, expected, "{free_mib} of {total_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn a_larger_quota_is_not_advised_for_a_full_disk() {
+        for (free_mib, in_use_bytes, advises_quota) in [(20, 10, false), (20, 95, true), (900, 10, true)] {
+            let mut report = Report::default();
+            (report.database.in_use_bytes, report.database.quota_bytes) = (in_use_bytes, Some(100));
+            report.members.push(Member {
+                disk_free_bytes: Some(free_mib << 20),
+                ..Member::default()
+            });
+            let raised = Alarm {
+                member_id: "a1".to_owned(),
+                alarm: "NOSPACE".to_owned(),
+            };
+            assert_eq!(alarm(&report, &raised).text.contains("quota"), advises_quota);
         }
     }
 
