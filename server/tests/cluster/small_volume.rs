@@ -181,40 +181,36 @@ async fn a_member_starts_on_a_volume_without_a_free_byte_and_takes_writes() {
 
 #[tokio::test]
 async fn puts_are_refused_while_another_program_leaves_no_space_for_them() {
-    let Some(fixture) = Fixture::new().await else {
+    let Some(mut fixture) = Fixture::mount(true, r#"mount -t tmpfs -o size=512m none "$0""#) else {
         return skip(NEEDS);
     };
-    let (client, mut filler) = (
-        fixture.member.client(),
-        File::create(fixture.path("filler")).unwrap(),
-    );
-    let put = async || client.put_request(put_leased("k", vec![1; 100], 0)).await;
+    fixture.start().await;
+    let (member, filler) = (&fixture.member, File::create(fixture.path("filler")).unwrap());
+    let put = async || {
+        member
+            .client()
+            .put_request(put_leased("k", vec![1; 100], 0))
+            .await
+    };
     // The member releases its spare segments, and the other program takes those too.
-    eventually("the alarm", async || {
+    eventually("the alarm and its cause", async || {
         let space = rustix::fs::fstatvfs(&filler).unwrap();
-        let surplus = (space.f_bavail * space.f_frsize).saturating_sub(1 << 20);
-        // It takes a part at a time, because the member may allocate a segment meanwhile.
-        io::copy(&mut io::repeat(1).take(surplus / 8), &mut filler).unwrap();
-        !client.status().await.unwrap().errors.is_empty()
+        let surplus = (space.f_bavail * space.f_frsize).saturating_sub(4 << 20);
+        let end = filler.metadata().unwrap().len();
+        // It takes half at a time, because the member may allocate a segment meanwhile.
+        rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), end, surplus / 2).ok();
+        let doctor = || {
+            let output = command(kelson())
+                .args(["doctor", "--endpoints", member.endpoint()])
+                .output();
+            String::from_utf8(output.unwrap().stdout).unwrap()
+        };
+        member.metric("kelson_disk_space_pressure").await == 3
+            && doctor().contains("puts are refused, and a disk is full")
     })
     .await;
     assert_eq!(put().await.unwrap_err().code(), Code::ResourceExhausted);
-    assert_eq!(fixture.member.metric("kelson_disk_space_pressure").await, 3);
-    assert!(
-        fixture
-            .member
-            .metric("kelson_disk_write_limit_bytes_per_second")
-            .await
-            > 0
-    );
-    let doctor = command(kelson())
-        .args(["doctor", "--endpoints", fixture.member.endpoint()])
-        .output();
-    let report = String::from_utf8(doctor.unwrap().stdout).unwrap();
-    assert!(
-        report.contains("puts are refused, and a disk is full"),
-        "{report}"
-    );
+    assert!(member.metric("kelson_disk_write_limit_bytes_per_second").await > 0);
     filler.set_len(0).unwrap();
     eventually("a put", async || put().await.is_ok()).await;
 }
