@@ -32,6 +32,8 @@ const READ_GRACE: Duration = Duration::from_secs(2);
 const WORKING_SEGMENTS: u64 = 4;
 /// Segments that remain of a log that has released all it can.
 const SMALLEST_LOG_SEGMENTS: u64 = WORKING_SEGMENTS + 2;
+/// Ratio of the largest size of a segment to that of a new log's.
+const FIRST_SEGMENT_DIVISOR: u64 = 8;
 /// Ratio of the largest size of a segment to the smallest.
 const SEGMENT_SHRINK_FACTOR: u64 = 64;
 
@@ -269,8 +271,10 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
     // If other programs have taken most of the volume, the database is small and needs less than the reserve to keep running.
     let own_bytes = free.saturating_add(facts.used_bytes + shared_log);
-    let full_bytes =
-        (own_bytes / OWN_RESERVE_DIVISOR).clamp(volume.last_reserve_bytes(), reserve) + smallest_log;
+    let own_reserve = (own_bytes / OWN_RESERVE_DIVISOR).max(volume.last_reserve_bytes());
+    // So little space leaves none for the smaller segment that would replace the active one.
+    let stuck_log = shared_log.min(smallest_log + facts.segment_bytes / FIRST_SEGMENT_DIVISOR);
+    let full_bytes = (own_reserve + stuck_log).min(reserve + smallest_log);
     // A reader that has caused no growth still goes if only its pages keep puts from being refused.
     let spares_puts = without_log < full_bytes && left >= full_bytes;
     decision.gives_up_oldest_hold = keeps_too_much(facts.pinned.growth_bytes) || spares_puts;

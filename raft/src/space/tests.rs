@@ -72,6 +72,9 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         ([120, 30, 20, 10, 20], ""),
         ([20, 10, 0, 3, 2], "log puts"),
         ([30, 6, 0, 3, 2], ""),
+        // The active segment cannot be released.
+        ([24, 12, 0, 0, 2], "log puts"),
+        ([25, 12, 0, 0, 2], "log"),
         ([120, 30, 0, 200, 20], "history"),
         ([10, 2, 0, 99, 2], "puts"),
         ([10, 2, 0, 100, 2], "history puts"),
@@ -110,12 +113,7 @@ fn space_that_comes_back_or_is_unknown_costs_nothing() {
 
 #[test]
 fn a_reader_that_has_caused_no_growth_goes_only_in_place_of_puts() {
-    for (free, pinned, expected) in [
-        (300, 900, ""),
-        (100, 900, ""),
-        (99, 900, "hold"),
-        (10, 5, "puts"),
-    ] {
+    for (free, pinned, expected) in [(300, 900, ""), (100, 900, ""), (99, 900, "hold"), (10, 5, "puts")] {
         let mut facts = member([free, 0, pinned, 0, 100]);
         facts.pinned.growth_bytes = 0;
         assert_eq!(given_up(&facts), expected, "{free} {pinned}");
