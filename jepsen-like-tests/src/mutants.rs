@@ -567,7 +567,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "uncached-row-as-absent",
         "a read that must not wait takes an uncached row for an absent one",
-        tests("jepsen", "scenarios::reads_that_miss_the_page_cache"),
+        MODEL,
         120,
     ),
 ];

@@ -212,7 +212,7 @@ fn permission_changes_take_effect_everywhere_under_power_cuts_and_partitions() {
 
 /// A restart empties the overlay, so the next reads need the database.
 #[test]
-fn reads_that_miss_the_page_cache_are_repeated_on_another_thread() {
+fn reads_after_restarts_are_linearizable_with_a_page_cache() {
     let plan = Plan {
         faults: [FaultKind::Restart, FaultKind::Kill].into(),
         fault_every: Duration::from_secs(2),

@@ -78,6 +78,10 @@ impl BlockFile {
                 buffer.resize(buffer.len().max(length), 0);
                 if tries_cache && !self.read_run_if_cached(run.start, &mut buffer[..length]) {
                     if self.must_not_wait() {
+                        // Mutant: a row that is not cached counts as absent.
+                        if crate::mutant!("uncached-row-as-absent") {
+                            return Ok(());
+                        }
                         return Err(budget::give_up(&self.path));
                     }
                     self.announce(&wanted[at..]);
