@@ -570,6 +570,12 @@ pub const MUTANTS: &[Mutant] = &[
         tests("jepsen", "failover::a_write_that_was_forwarded"),
         120,
     ),
+    by(
+        "uncached-row-as-absent",
+        "a read that must not wait takes an uncached row for an absent one",
+        MODEL,
+        120,
+    ),
 ];
 
 #[cfg(test)]

@@ -133,7 +133,8 @@ fn assert_no_violation(first: u64, count: u64, seconds: u64) -> u64 {
         sim::run(
             &Plan::of(seed, Duration::from_secs(seconds))
                 .with_drawn_replicas()
-                .with_drawn_timers(),
+                .with_drawn_timers()
+                .with_drawn_page_cache(),
             false,
         )
     });
@@ -161,7 +162,8 @@ fn a_seed_is_the_same_run_twice() {
     let reports = play(100_000..100_000 + count, |seed| {
         let plan = Plan::of(seed, DURATION / 2)
             .with_drawn_replicas()
-            .with_drawn_timers();
+            .with_drawn_timers()
+            .with_drawn_page_cache();
         let first = sim::run(&plan, false);
         let second = sim::run(&plan, false);
         assert_eq!(first.trace, second.trace, "seed {seed} is not the same run twice");

@@ -14,11 +14,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use super::Node;
+use super::missing_files::FileCheck;
 use super::purge::matched_indexes;
 use crate::environment::Environment;
 use crate::health::Health;
 use crate::log::LogStorage;
-use crate::space::decision::{Data, Decision, Facts, LongReads, UNPACED_BYTES, decide};
+use crate::space::decision::{Data, Decision, Facts, LongReads, Pressure, decide};
 use crate::space::holds::Holds;
 use crate::space::intake::Intake;
 use crate::space::lag::{LagTracker, LogState};
@@ -32,7 +33,7 @@ const DECIDE_EVERY: Duration = Duration::from_secs(1);
 /// Interval between two decisions while a few seconds of writes could use up the space.
 const DECIDE_URGENTLY_EVERY: Duration = Duration::from_millis(100);
 
-/// Time after which a hurried compaction returns to its usual pace, unless space is still short. Each part of an append
+/// Time after which a hurried compaction returns to its usual pace, unless space is still short. An append
 /// also waits for space at most this long, so that stalled housekeeping does not stop replication.
 const HURRY_MAX: Duration = Duration::from_secs(5);
 
@@ -96,9 +97,31 @@ impl Node {
         Some(self.inner.space.write_rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 
-    /// Returns the newest [`ClusterDecision::refuses_large_puts`].
+    /// Returns the newest [`ClusterDecision::disks_are_full`].
+    pub fn disks_are_full(&self) -> bool {
+        self.inner.space.decision.borrow().cluster.disks_are_full
+    }
+
+    /// The name of [`Node::disks_are_full`] in release 0.6.0.
+    #[doc(hidden)]
     pub fn refuses_large_puts(&self) -> bool {
-        self.inner.space.decision.borrow().cluster.refuses_large_puts
+        self.disks_are_full()
+    }
+
+    /// Returns how close this member's database is to filling its volume: 0 if there is enough space, 1 if it is short, 2 if less
+    /// than twice the reserve is left, and 3 if puts no longer fit.
+    pub fn space_pressure(&self) -> u8 {
+        match self.inner.space.decision.borrow().room.pressure {
+            Pressure::None => 0,
+            Pressure::Short => 1,
+            Pressure::Critical | Pressure::NearlyFull => 2,
+            Pressure::Full => 3,
+        }
+    }
+
+    /// Returns the number of appends whose acknowledgement this member is holding back.
+    pub fn paced_appends(&self) -> u64 {
+        u64::try_from(self.inner.health.paced_appends.get()).unwrap_or(0)
     }
 
     /// Returns the newest measurements of the file systems of the database and of the log, in that order.
@@ -144,16 +167,20 @@ impl SpaceKeeper {
 
     async fn keep_deciding(&self) {
         let (mut read_wait, mut lag) = (None, LagTracker::default());
+        let mut files = FileCheck::new(self.log.clone(), self.store.clone(), self.storage.clone());
         loop {
             self.find_lagging_followers(&mut lag);
             let logged_bytes = self.state.intake.logged_bytes();
-            let facts = self.gather(&mut read_wait).await;
+            let facts = self.gather(&mut read_wait, &mut files).await;
             let decision = decide(&facts);
             self.give_up(&facts, &decision, read_wait.as_ref());
             let is_urgent = facts.data.is_deleting
                 || decision.cluster.history_fills_quota
                 || decision.cluster.write_bytes_per_second.is_some()
-                || decision.room.bytes.is_some_and(|bytes| bytes < UNPACED_BYTES);
+                || decision
+                    .room
+                    .bytes
+                    .is_some_and(|bytes| bytes < DiskSpace::PACED_BELOW_BYTES);
             self.state.intake.renew(logged_bytes, decision.intake_bytes);
             self.publish(facts, decision);
             let pause = if is_urgent {
@@ -183,20 +210,28 @@ impl SpaceKeeper {
         *self.health.lagging_followers.lock() = tracker.lagging(log, matched, Instant::now());
     }
 
-    async fn gather(&self, read_wait: &mut Option<ReadWait>) -> Facts {
+    /// Measures the space. The check of the `files` shares its job on the blocking pool.
+    async fn gather(&self, read_wait: &mut Option<ReadWait>, files: &mut FileCheck) -> Facts {
         // What is released during the measurement must not seem to be neither free nor releasable.
         let (was_rewriting, log_bytes) = (self.storage.is_rewriting(), self.log.file_bytes());
         // What is written during the measurement must count as pending, because the free space may not reflect it.
         let checkpoint = self.storage.durable().borrow().map_or(0, |at| at.index);
         let (disk, directories) = (self.environment.disk.clone(), self.directories.clone());
         // A network file system may take long to respond.
-        let measure = move || Ok(directories.map(|directory| volume_of(&*disk, &directory)));
-        let [data_volume, log_volume] = self
+        let check_files = files.next();
+        let measure = move || {
+            Ok((
+                check_files(),
+                directories.map(|directory| volume_of(&*disk, &directory)),
+            ))
+        };
+        let (finding, [data_volume, log_volume]) = self
             .environment
             .executor
             .blocking(measure)
             .await
             .unwrap_or_default();
+        files.record(finding);
         let (usage, data) = (self.store.tables().file_usage(), self.state.data(&self.store));
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
         let (is_voter, other_voters) = self.health.rooms_of_voters(leader);
@@ -210,7 +245,7 @@ impl SpaceKeeper {
             pending_bytes: self.log.bytes_after(checkpoint),
             is_rewriting: was_rewriting || self.storage.is_rewriting(),
             data,
-            pinned_bytes: self.holds.pinned_bytes(usage),
+            pinned: self.holds.pinned(usage),
             long_reads: ReadWait::follow(read_wait, self.store.waiting_compaction(), usage, data),
             is_voter,
             other_voters,
@@ -230,7 +265,7 @@ impl SpaceKeeper {
         if decision.gives_up_oldest_hold
             && let Some(reader) = self.holds.give_up_oldest()
         {
-            let pinned_bytes = facts.pinned_bytes;
+            let pinned_bytes = facts.pinned.bytes;
             tracing::warn!(
                 reader,
                 pinned_bytes,

@@ -131,7 +131,6 @@ impl PeerService {
         let (disk, target) = (self.disk.clone(), path.to_owned());
         let began = Instant::now();
         let transfer = self.snapshots_begun.fetch_add(1, Ordering::Relaxed) + 1;
-        let _reservation = self.reserve_for_snapshot(transfer, vote, total_bytes).await;
         let (mut progress, mut received_bytes) = (Progress::new(0, began), 0);
         tracing::info!("total-bytes" = total_bytes, "receiving database snapshot");
         let mut image = self
@@ -202,7 +201,7 @@ impl PeerService {
 fn check_space(disk: &dyn Disk, directory: PathBuf) -> Result<(), Fault> {
     match disk.space(&directory) {
         // A snapshot may use most of the reserve, because it can replace a much larger database.
-        Ok(space) if space.free_bytes < space.reserve_bytes() / 4 => Err(Fault::Unusable {
+        Ok(space) if space.free_bytes < space.last_reserve_bytes() => Err(Fault::Unusable {
             path: directory,
             what: "the disk has no space for the snapshot beside the database; enlarge it, or compact the cluster".to_owned(),
         }),

@@ -14,6 +14,8 @@ use std::time::Duration;
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::mutant;
 
+use super::holds::Pinned;
+
 /// Share of the quota below which there is room, in percent: so far below it that the next put does not raise the alarm again.
 pub const QUOTA_ROOM_PERCENT: u64 = 90;
 /// Share of the quota from which history is discarded, in percent. The rest is room for the writes that arrive meanwhile.
@@ -26,12 +28,12 @@ const READ_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time for which a compaction waits for long reads while puts are refused. An ordinary list ends within it.
 const READ_GRACE: Duration = Duration::from_secs(2);
 
-/// Free inodes below which the log keeps few files. A member needs some for the files that it replaces atomically.
-const INODES_MIN: u64 = 16;
 /// Segments that the log has besides the retained ones: the active one, two spares, and one that is partly purged.
 const WORKING_SEGMENTS: u64 = 4;
 /// Segments that remain of a log that has released all it can.
 const SMALLEST_LOG_SEGMENTS: u64 = WORKING_SEGMENTS + 2;
+/// Ratio of the largest size of a segment to that of a new log's.
+const FIRST_SEGMENT_DIVISOR: u64 = 8;
 /// Ratio of the largest size of a segment to the smallest.
 const SEGMENT_SHRINK_FACTOR: u64 = 64;
 
@@ -40,8 +42,31 @@ const SEGMENT_SHRINK_FACTOR: u64 = 64;
 const FILL_SECONDS_MIN: u64 = 5;
 /// Room below which a full voter cannot take the paced writes until an unreachable voter returns.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
-/// Free space from which writes are not paced, because no cluster is fast enough to need it.
-pub(crate) const UNPACED_BYTES: u64 = 2 << 30;
+
+/// Bytes of the database's free pages that count for each free byte of the volume. The log and the small files cannot use those pages.
+const REUSABLE_PER_FREE_BYTE_MAX: u64 = 16;
+/// Bytes of the database for each byte that is left, above which space is short. It then takes 80% of what it can get.
+const SHORT_USED_PER_FREE_BYTE: u64 = 4;
+/// The same, above which rows are deleted at full speed.
+const HURRIED_USED_PER_FREE_BYTE: u64 = 2;
+/// Number of reserves below which space is critical.
+const CRITICAL_RESERVES: u64 = 2;
+/// Divisor of the reserve that paced writes approach. It lies within the reserve, so that they are refused instead of slowing down for ever.
+const PACED_RESERVE_DIVISOR: u64 = 2;
+/// Divisor of the log's size that gives what a log on its own volume can release in time.
+const RELEASABLE_LOG_DIVISOR: u64 = 2;
+/// Free bytes for each byte of history above which a compaction is not worth its cost.
+const FREE_PER_HISTORY_BYTE_MAX: u64 = 3;
+/// Divisor of the member's own share of a volume that gives its reserve, if other programs have taken the rest.
+const OWN_RESERVE_DIVISOR: u64 = 8;
+/// Divisor of the reserve that a follower keeps from entries. One that is held back needlessly falls behind, and has no room for a snapshot.
+const INTAKE_RESERVE_DIVISOR: u64 = 8;
+/// Bytes that an entry takes in the database for each of its own, unless its values are tiny.
+const DATABASE_BYTES_PER_ENTRY_BYTE: u64 = 2;
+/// Divisor of the free space that a follower may accept between two decisions. The rest is for the database and for spare segments.
+const INTAKE_DIVISOR: u64 = 4;
+/// Divisor of the reserve that a follower may always have pending, so that small writes do not each wait for a checkpoint.
+const SMALL_WRITES_DIVISOR: u64 = 128;
 
 /// How close the database itself is to filling its volume. Peers exchange the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
@@ -53,10 +78,10 @@ pub(crate) enum Pressure {
     Short = 1,
     /// Less than twice the reserve is left.
     Critical = 2,
-    /// Less than the reserve is left.
-    Full = 3,
-    /// Not even small writes fit. On a volume that other programs have filled, those may use a part of the reserve.
-    Exhausted = 4,
+    /// Only in reports of release 0.6.0, whose members then refuse large puts. It counts as [`Pressure::Critical`].
+    NearlyFull = 3,
+    /// Puts no longer fit.
+    Full = 4,
 }
 
 /// What a member reports to its peers about its space.
@@ -65,6 +90,8 @@ pub(crate) struct Room {
     pub(crate) pressure: Pressure,
     /// Bytes that it can write without giving up anything; `None` if that is unknown.
     pub(crate) bytes: Option<u64>,
+    /// The [reserve](DiskSpace::reserve_bytes) of its volume, or 0 if that is unknown.
+    pub(crate) reserve_bytes: u64,
 }
 
 /// The long reads that a compaction waits for. They count as one reader, because no row is deleted while any of them remains.
@@ -112,8 +139,7 @@ pub(crate) struct Facts {
     /// Whether a rewrite has a second copy of the database. It abandons the copy before the disk is full.
     pub(crate) is_rewriting: bool,
     pub(crate) data: Data,
-    /// Bytes that the oldest pinned checkpoint keeps alive. They include what newer ones keep.
-    pub(crate) pinned_bytes: u64,
+    pub(crate) pinned: Pinned,
     pub(crate) long_reads: Option<LongReads>,
     pub(crate) is_voter: bool,
     /// The report of each other voter; `None` for one that is unreachable or far behind.
@@ -148,7 +174,8 @@ pub struct ClusterDecision {
     pub history_fills_disks: bool,
     /// Whether puts must be refused, because the disk of a voter that the quorum needs is full.
     pub disks_are_full: bool,
-    /// Whether all but small puts must be refused, because such a disk has less than its reserve.
+    /// The same as `disks_are_full`, because the size of a put does not matter.
+    #[doc(hidden)]
     pub refuses_large_puts: bool,
     /// The rate that writes must not exceed, so that the members can act before a disk is full.
     pub write_bytes_per_second: Option<u64>,
@@ -201,11 +228,7 @@ fn allowance(volume: DiskSpace, available_bytes: u64) -> u64 {
 /// Returns the limit of a log whose files take `log_bytes` of `volume`.
 pub(crate) fn log_limit(volume: DiskSpace, log_bytes: u64, segment_bytes: u64) -> LogLimit {
     let file_bytes = allowance(volume, volume.free_bytes.saturating_add(log_bytes));
-    let mut retained_bytes =
-        file_bytes - (file_bytes / 2).min(segment_bytes.saturating_mul(WORKING_SEGMENTS));
-    if volume.free_inodes.is_some_and(|free| free < INODES_MIN) {
-        retained_bytes = retained_bytes.min(segment_bytes / 4);
-    }
+    let retained_bytes = file_bytes - (file_bytes / 2).min(segment_bytes.saturating_mul(WORKING_SEGMENTS));
     LogLimit {
         file_bytes,
         retained_bytes,
@@ -214,45 +237,56 @@ pub(crate) fn log_limit(volume: DiskSpace, log_bytes: u64, segment_bytes: u64) -
 
 /// Adds what the database's `volume` demands to `decision`.
 fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
-    // The log and the small files cannot use the database's free pages, so those count only beside some free space.
-    let reusable = facts.reusable_bytes.min(volume.free_bytes.saturating_mul(16));
+    let reusable = facts
+        .reusable_bytes
+        .min(volume.free_bytes.saturating_mul(REUSABLE_PER_FREE_BYTE_MAX));
     let free = volume.free_bytes.saturating_add(reusable);
     let (shared_log, log_room) = match facts.log_volume {
         Some(log) if log.device == volume.device => (facts.log_bytes, u64::MAX),
-        Some(log) => (0, log.free_bytes.saturating_add(facts.log_bytes / 2)),
+        Some(log) => (
+            0,
+            log.free_bytes
+                .saturating_add(facts.log_bytes / RELEASABLE_LOG_DIVISOR),
+        ),
         None => (0, u64::MAX),
     };
     let reserve = volume.reserve_bytes();
-    // Paced writes approach this bound. It lies within the reserve, so that they are refused instead of slowing down for ever.
-    let writable = free.saturating_sub(facts.pending_bytes + reserve / 2);
+    let writable = free.saturating_sub(facts.pending_bytes + reserve / PACED_RESERVE_DIVISOR);
     decision.room.bytes = Some(writable.min(log_room));
-    decision.intake_bytes = Some(intake_bytes(facts, free.saturating_sub(reserve / 8)));
+    decision.room.reserve_bytes = reserve;
+    decision.intake_bytes = Some(intake_bytes(
+        facts,
+        free.saturating_sub(reserve / INTAKE_RESERVE_DIVISOR),
+    ));
 
     let without_log = free
         .saturating_add(shared_log)
         .saturating_sub(facts.pending_bytes);
     let keeps_too_much = |bytes| bytes > allowance(volume, without_log.saturating_add(bytes));
-    decision.gives_up_oldest_hold = keeps_too_much(facts.pinned_bytes);
     decision.gives_up_long_reads = facts
         .long_reads
         .is_some_and(|reads| keeps_too_much(reads.disk_bytes));
 
-    let left = without_log.saturating_add(facts.pinned_bytes);
+    let left = without_log.saturating_add(facts.pinned.bytes);
     let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
     // If other programs have taken most of the volume, the database is small and needs less than the reserve to keep running.
-    // Small writes may use the difference. Large writes could fill the disk between two measurements.
     let own_bytes = free.saturating_add(facts.used_bytes + shared_log);
-    let last_reserve = (own_bytes / 8).clamp(reserve / 4, reserve);
-    decision.hurries = without_log < (facts.used_bytes / 2).max(2 * reserve);
+    let own_reserve = (own_bytes / OWN_RESERVE_DIVISOR).max(volume.last_reserve_bytes());
+    // So little space leaves none for the smaller segment that would replace the active one.
+    let stuck_log = shared_log.min(smallest_log + facts.segment_bytes / FIRST_SEGMENT_DIVISOR);
+    let full_bytes = (own_reserve + stuck_log).min(reserve + smallest_log);
+    // A reader that has caused no growth still goes if only its pages keep puts from being refused.
+    let spares_puts = without_log < full_bytes && left >= full_bytes;
+    decision.gives_up_oldest_hold = keeps_too_much(facts.pinned.growth_bytes) || spares_puts;
+    decision.hurries =
+        without_log < (facts.used_bytes / HURRIED_USED_PER_FREE_BYTE).max(CRITICAL_RESERVES * reserve);
     decision.room.pressure = if facts.is_rewriting {
         Pressure::None
-    } else if left < last_reserve + smallest_log {
-        Pressure::Exhausted
-    } else if left < reserve + smallest_log {
+    } else if left < full_bytes {
         Pressure::Full
-    } else if left < 2 * reserve {
+    } else if left < CRITICAL_RESERVES * reserve {
         Pressure::Critical
-    } else if left < facts.used_bytes / 4 {
+    } else if left < facts.used_bytes / SHORT_USED_PER_FREE_BYTE {
         Pressure::Short
     } else {
         Pressure::None
@@ -260,51 +294,47 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
 }
 
 /// Returns how many bytes of entries a follower may accept, if its database can grow by `database_bytes`.
-///
-/// Entries may use most of the reserve. A follower that is held back needlessly falls behind, and has no room for a snapshot.
 fn intake_bytes(facts: &Facts, database_bytes: u64) -> u64 {
-    // An entry takes up to twice its size in the database, unless its values are tiny.
-    let for_database = database_bytes.saturating_sub(facts.pending_bytes.saturating_mul(2));
+    let for_database =
+        database_bytes.saturating_sub(facts.pending_bytes.saturating_mul(DATABASE_BYTES_PER_ENTRY_BYTE));
     // The log cannot use the database's free pages. Pending entries get half of its space, which leaves the rest for spare segments.
     let log_bytes = facts.log_volume.map_or(u64::MAX, |log| log.free_bytes);
     let for_log = log_bytes.saturating_sub(facts.pending_bytes);
-    // Small writes must not each wait for a checkpoint.
-    let small_writes = facts.data_volume.map_or(0, |volume| volume.reserve_bytes() / 128);
-    (for_database.min(for_log) / 4).max(small_writes.saturating_sub(facts.pending_bytes))
+    let small_writes = facts
+        .data_volume
+        .map_or(0, |volume| volume.reserve_bytes() / SMALL_WRITES_DIVISOR);
+    (for_database.min(for_log) / INTAKE_DIVISOR).max(small_writes.saturating_sub(facts.pending_bytes))
 }
 
 /// Adds to `decision` what the cluster must do so that a quorum of its voters keeps running.
 fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     let own = facts.is_voter.then_some(decision.room);
-    let reachable: Vec<Room> = facts.other_voters.iter().flatten().copied().chain(own).collect();
+    let mut reachable: Vec<Room> = facts.other_voters.iter().flatten().copied().chain(own).collect();
     let voters = facts.other_voters.len() + usize::from(facts.is_voter);
     let quorum = voters / 2 + 1;
     let Some(dispensable) = reachable.len().checked_sub(quorum) else {
         return;
     };
+    reachable.sort_by_key(|room| room.bytes.unwrap_or(u64::MAX));
     let under = |pressure| reachable.iter().filter(|room| room.pressure >= pressure).count();
-    let mut free: Vec<u64> = reachable
-        .iter()
-        .map(|room| room.bytes.unwrap_or(u64::MAX))
-        .collect();
-    free.sort_unstable();
-    let free = free[dispensable];
+    // The fullest voter of the quorum that has the most space.
+    let needed = reachable[dispensable];
+    let free = needed.bytes.unwrap_or(u64::MAX);
 
     // An unreachable voter may only be restarting, so it counts as lost only beside a disk that is about to be full.
     let is_short = under(Pressure::Short) > voters - quorum || under(Pressure::Critical) > dispensable;
     let history = facts.data.history_bytes();
-    let is_worth_it = history >= free / 3 && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
-    // A few old revisions free nothing on a volume that something else has filled.
-    let can_help = history > facts.data_volume.map_or(0, |volume| volume.reserve_bytes() / 32);
-    let costs_quorum = |pressure| {
-        let full = under(pressure);
-        full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN)
-    };
+    let is_worth_it = history >= free / FREE_PER_HISTORY_BYTE_MAX
+        && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
+    // On a volume that something else has filled, puts would be refused even without the history.
+    let can_help = free.saturating_add(facts.on_disk(history)) >= needed.reserve_bytes && history > 0;
+    let full = under(Pressure::Full);
     let cluster = &mut decision.cluster;
-    cluster.disks_are_full = costs_quorum(Pressure::Exhausted);
-    cluster.refuses_large_puts = costs_quorum(Pressure::Full);
-    cluster.history_fills_disks = can_help && ((is_short && is_worth_it) || cluster.refuses_large_puts);
-    cluster.write_bytes_per_second = (free < UNPACED_BYTES).then_some((free / FILL_SECONDS_MIN).max(1));
+    cluster.disks_are_full = full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN);
+    cluster.refuses_large_puts = cluster.disks_are_full;
+    cluster.history_fills_disks = can_help && ((is_short && is_worth_it) || cluster.disks_are_full);
+    cluster.write_bytes_per_second =
+        (free < DiskSpace::PACED_BELOW_BYTES).then_some((free / FILL_SECONDS_MIN).max(1));
 }
 
 /// Adds what the quota demands to `decision`.
@@ -322,6 +352,15 @@ fn judge_quota(facts: &Facts, quota_bytes: u64, decision: &mut Decision) {
     // Under an alarm no put succeeds, so any history goes if that may be enough to clear it.
     let may_clear_alarm = data.has_alarm && lacks_room && !reaches(data.live_bytes.0, QUOTA_ROOM_PERCENT);
     decision.cluster.history_fills_quota = prevents_alarm || may_clear_alarm;
+}
+
+impl Facts {
+    /// Returns about how much disk space the rows take that count as `quota_bytes`. It is less if they are compressed.
+    fn on_disk(&self, quota_bytes: u64) -> u64 {
+        let stored = u128::from(self.used_bytes + self.pending_bytes);
+        let share = u128::from(quota_bytes) * stored / u128::from(self.data.in_use_bytes.max(1));
+        u64::try_from(share).unwrap_or(u64::MAX).min(quota_bytes)
+    }
 }
 
 impl Data {

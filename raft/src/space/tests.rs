@@ -5,6 +5,7 @@ use std::time::Duration;
 use kelson_storage::disk::DiskSpace;
 
 use super::decision::{Data, Facts, LongReads, Pressure, Room, decide};
+use super::holds::Pinned;
 
 /// Returns the facts of a single member whose volume holds these things. Other programs have filled the rest of it.
 fn member([free, log, pinned, history, live]: [u64; 5]) -> Facts {
@@ -15,7 +16,10 @@ fn member([free, log, pinned, history, live]: [u64; 5]) -> Facts {
         log_bytes: log,
         segment_bytes: 64,
         used_bytes: pinned + history + live,
-        pinned_bytes: pinned,
+        pinned: Pinned {
+            bytes: pinned,
+            growth_bytes: pinned,
+        },
         data: Data {
             in_use_bytes: history + live,
             live_bytes: (live, live),
@@ -37,10 +41,6 @@ fn given_up(facts: &Facts) -> String {
             "history",
         ),
         (decision.cluster.disks_are_full, "puts"),
-        (
-            decision.cluster.refuses_large_puts && !decision.cluster.disks_are_full,
-            "large-puts",
-        ),
     ];
     let names: Vec<_> = all
         .into_iter()
@@ -71,8 +71,13 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         // Another program has filled the volume.
         ([120, 30, 20, 10, 20], ""),
         ([20, 10, 0, 3, 2], "log puts"),
-        ([30, 6, 0, 3, 2], "large-puts"),
+        ([30, 6, 0, 3, 2], ""),
+        // The active segment cannot be released.
+        ([24, 12, 0, 0, 2], "log puts"),
+        ([25, 12, 0, 0, 2], "log"),
         ([120, 30, 0, 200, 20], "history"),
+        ([10, 2, 0, 99, 2], "puts"),
+        ([10, 2, 0, 100, 2], "history puts"),
     ] {
         assert_eq!(given_up(&member(sizes)), expected, "{sizes:?}");
     }
@@ -107,6 +112,24 @@ fn space_that_comes_back_or_is_unknown_costs_nothing() {
 }
 
 #[test]
+fn a_reader_that_has_caused_no_growth_goes_only_in_place_of_puts() {
+    for (free, pinned, expected) in [(300, 900, ""), (100, 900, ""), (99, 900, "hold"), (10, 5, "puts")] {
+        let mut facts = member([free, 0, pinned, 0, 100]);
+        facts.pinned.growth_bytes = 0;
+        assert_eq!(given_up(&facts), expected, "{free} {pinned}");
+    }
+}
+
+#[test]
+fn history_that_takes_little_disk_space_stays() {
+    let compressed = Facts {
+        used_bytes: 60,
+        ..member([10, 2, 0, 600, 100])
+    };
+    assert_eq!(given_up(&compressed), "puts");
+}
+
+#[test]
 fn the_log_makes_room_for_what_the_database_has_yet_to_write() {
     let facts = Facts {
         pending_bytes: 300,
@@ -117,16 +140,13 @@ fn the_log_makes_room_for_what_the_database_has_yet_to_write() {
 }
 
 #[test]
-fn a_log_on_another_volume_follows_that_volume_and_its_inodes() {
+fn a_log_on_another_volume_follows_that_volume() {
     let mut facts = member([300, 900, 1000, 0, 100]);
     let mut volume = DiskSpace::new(10_000, 16_000);
     volume.device = Some(2);
-    for (free_inodes, keeps_log) in [(None, true), (Some(16), true), (Some(15), false)] {
-        volume.free_inodes = free_inodes;
-        facts.log_volume = Some(volume);
-        assert_eq!(given_up(&facts), "hold");
-        assert_eq!(decide(&facts).log.retained_bytes > 900, keeps_log);
-    }
+    facts.log_volume = Some(volume);
+    assert_eq!(given_up(&facts), "hold");
+    assert!(decide(&facts).log.retained_bytes > 900);
 }
 
 #[test]
@@ -135,12 +155,13 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         Some(Room {
             pressure,
             bytes: Some(bytes),
+            reserve_bytes: 100,
         })
     };
     let (ample, short, full) = (
         room(Pressure::None, 1 << 40),
         room(Pressure::Short, 300),
-        room(Pressure::Exhausted, 50),
+        room(Pressure::Full, 50),
     );
     let (old_release, down) = (Some(Room::default()), None);
     for (own_free, is_voter, others, expected, rate) in [
@@ -157,7 +178,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         (
             1 << 40,
             true,
-            vec![room(Pressure::Exhausted, 5 << 20), down],
+            vec![room(Pressure::Full, 5 << 20), down],
             "",
             Some(1 << 20),
         ),

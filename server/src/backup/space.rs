@@ -10,14 +10,9 @@ use kelson_storage::error::Fault;
 
 use crate::config::Config;
 
-/// Most space that backups leave free on a file system that also holds the member's data, in bytes. A member stops
-/// when its disk is full.
-const MARGIN_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-
-/// Returns the bytes that an unprivileged process may still write to the file system of `path`.
+/// Returns the bytes that this process can still write to the file system of `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
-    let stats = rustix::fs::statvfs(path)?;
-    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    Ok(RealDisk::new().space(path)?.free_bytes)
 }
 
 /// Returns the directories of a member's data and WAL.
@@ -39,7 +34,7 @@ pub(crate) fn check_reserve(path: &Path, own: &[PathBuf], bytes: u64) -> Result<
         return Ok(());
     }
     let space = RealDisk::new().space(path).map_err(failed)?;
-    let (free, margin) = (space.free_bytes, space.margin_bytes().min(MARGIN_BYTES_MAX));
+    let (free, margin) = (space.free_bytes, space.backup_margin_bytes());
     if free >= bytes.saturating_add(margin) {
         return Ok(());
     }

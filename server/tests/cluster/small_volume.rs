@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use kelson_launcher::client::put_leased;
 use kelson_launcher::{Client, Member, command, eventually, skip};
@@ -13,22 +14,34 @@ use tonic::{Code, Status};
 
 use crate::cluster::settings::kelson;
 
-/// A member whose data directory is on a tmpfs of 128 MiB with 200 inodes.
+/// A member whose data directory is on a file system of its own.
 struct Fixture {
     member: Member,
-    /// Keeps the tmpfs mounted in a namespace of its own, until its input is closed.
+    /// Keeps the file system mounted in a namespace of its own, until its input is closed.
     mounter: Child,
+    /// Whether that is a user namespace too.
+    is_rootless: bool,
     scratch: tempfile::TempDir,
 }
 
 impl Fixture {
+    /// Starts a member on a tmpfs of 128 MiB with 200 inodes.
     async fn new() -> Option<Self> {
+        let mut fixture = Self::mount(true, r#"mount -t tmpfs -o size=128m,nr_inodes=200 none "$0""#)?;
+        fixture.start().await;
+        Some(fixture)
+    }
+
+    /// Runs the shell command `mount`, which gets the mount point as `$0`.
+    fn mount(is_rootless: bool, mount: &str) -> Option<Self> {
         let scratch = tempfile::tempdir().expect("scratch space");
         let volume = scratch.path().join("volume");
         fs::create_dir(&volume).expect("scratch space");
-        let script = r#"mount -t tmpfs -o size=128m,nr_inodes=200 none "$0" && echo && exec cat"#;
+        let script = format!("{mount} && echo && exec cat");
         let mut unshare = Command::new("unshare");
-        unshare.args(["-rm", "sh", "-c", script]).arg(&volume);
+        unshare
+            .args([if is_rootless { "-rm" } else { "-m" }, "sh", "-c", &script])
+            .arg(&volume);
         let mut mounter = unshare
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -37,24 +50,20 @@ impl Fixture {
         mounter.stdout.take()?.read_exact(&mut [0]).ok()?;
         let mut member = Member::new(scratch.path(), "m", &[]);
         member.data_dir = volume.join("data");
-        let mut fixture = Self {
+        Some(Self {
             member,
             mounter,
+            is_rootless,
             scratch,
-        };
-        fixture.start().await;
-        Some(fixture)
+        })
     }
 
     async fn start(&mut self) {
         let mut enter = command("nsenter");
-        enter.args([
-            "-U",
-            "-m",
-            "--preserve-credentials",
-            "-t",
-            &self.mounter.id().to_string(),
-        ]);
+        if self.is_rootless {
+            enter.args(["-U", "--preserve-credentials"]);
+        }
+        enter.args(["-m", "-t", &self.mounter.id().to_string()]);
         self.member.start_with(enter.arg(kelson()));
         self.member.ready().await;
     }
@@ -121,6 +130,33 @@ async fn a_backup_that_is_not_read_is_given_up_with_its_reason_and_the_next_one_
 }
 
 #[tokio::test]
+async fn a_backup_outlasts_a_compaction_that_takes_no_space() {
+    let Some(fixture) = Fixture::new().await else {
+        return skip(NEEDS);
+    };
+    let (client, mut revision) = (fixture.member.client(), 0);
+    for number in 0..72 {
+        revision = write(&client, number).await.unwrap();
+    }
+    let mut maintenance = Client::of(fixture.member.endpoint()).maintenance();
+    let mut backup = maintenance
+        .snapshot(pb::SnapshotRequest {})
+        .await
+        .unwrap()
+        .into_inner();
+    backup.message().await.unwrap();
+    // It pins 60 MiB that the compaction deletes, which is more than what is free.
+    let compaction = pb::CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client.kv().compact(compaction).await.unwrap();
+    // The member decides at least once in this time.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    while backup.message().await.unwrap().is_some() {}
+}
+
+#[tokio::test]
 async fn a_member_starts_on_a_volume_without_a_free_byte_and_takes_writes() {
     let Some(mut fixture) = Fixture::new().await else {
         return skip(NEEDS);
@@ -144,30 +180,39 @@ async fn a_member_starts_on_a_volume_without_a_free_byte_and_takes_writes() {
 }
 
 #[tokio::test]
-async fn small_puts_go_on_when_another_program_leaves_less_than_the_reserve() {
-    let Some(fixture) = Fixture::new().await else {
+async fn puts_are_refused_while_another_program_leaves_no_space_for_them() {
+    let Some(mut fixture) = Fixture::mount(true, r#"mount -t tmpfs -o size=512m none "$0""#) else {
         return skip(NEEDS);
     };
-    let (client, mut filler) = (
-        fixture.member.client(),
-        File::create(fixture.path("filler")).unwrap(),
-    );
-    let put = async |bytes| client.put_request(put_leased("k", vec![1; bytes], 0)).await;
-    // The member releases its spare segments, and the other program takes those too.
-    eventually("a refusal of large puts", async || {
-        let space = rustix::fs::fstatvfs(&filler).unwrap();
-        let surplus = (space.f_bavail * space.f_frsize).saturating_sub(5 << 20);
-        // It takes half at a time, because the member may allocate a segment meanwhile.
-        io::copy(&mut io::repeat(1).take(surplus / 2), &mut filler).unwrap();
-        put(8192)
+    fixture.start().await;
+    let (member, filler) = (&fixture.member, File::create(fixture.path("filler")).unwrap());
+    let put = async || {
+        member
+            .client()
+            .put_request(put_leased("k", vec![1; 100], 0))
             .await
-            .is_err_and(|error| error.code() == Code::ResourceExhausted)
+    };
+    // The member releases its spare segments, and the other program takes those too.
+    eventually("the alarm and its cause", async || {
+        let space = rustix::fs::fstatvfs(&filler).unwrap();
+        let surplus = (space.f_bavail * space.f_frsize).saturating_sub(4 << 20);
+        let end = filler.metadata().unwrap().len();
+        // It takes half at a time, because the member may allocate a segment meanwhile.
+        rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), end, surplus / 2).ok();
+        let doctor = || {
+            let output = command(kelson())
+                .args(["doctor", "--endpoints", member.endpoint()])
+                .output();
+            String::from_utf8(output.unwrap().stdout).unwrap()
+        };
+        member.metric("kelson_disk_space_pressure").await == 3
+            && doctor().contains("puts are refused, and a disk is full")
     })
     .await;
-    fixture.member.logs("refusing large puts").await;
-    eventually("a small put", async || put(100).await.is_ok()).await;
+    assert_eq!(put().await.unwrap_err().code(), Code::ResourceExhausted);
+    assert!(member.metric("kelson_disk_write_limit_bytes_per_second").await > 0);
     filler.set_len(0).unwrap();
-    eventually("a large put", async || put(8192).await.is_ok()).await;
+    eventually("a put", async || put().await.is_ok()).await;
 }
 
 #[tokio::test]
@@ -190,5 +235,28 @@ async fn the_log_and_the_doctor_warn_of_the_size_and_of_the_last_inodes() {
             String::from_utf8_lossy(&doctor.unwrap().stdout).contains(warning)
         })
         .await;
+    }
+}
+
+#[tokio::test]
+async fn root_takes_puts_while_only_the_blocks_that_ext4_reserves_for_it_are_free() {
+    let mount = r#"mkfs.ext4 -q -m 40 "$0.img" 512M >&2 && mount -o loop,noinit_itable "$0.img" "$0""#;
+    let Some(mut fixture) = Fixture::mount(false, mount) else {
+        // Not `skip`, because the ordinary checks do not run as root.
+        return eprintln!("not run: this needs root, mkfs.ext4 and a loop device");
+    };
+    let filler = File::create(fixture.path("filler")).unwrap();
+    let space = || rustix::fs::fstatvfs(&filler).unwrap();
+    let unreserved = space().f_bavail * space().f_frsize;
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, unreserved).unwrap();
+    fixture.start().await;
+    assert_eq!(space().f_bavail, 0);
+    eventually("the reserved blocks in the metric", async || {
+        let free = fixture.member.metric("kelson_disk_free_bytes").await;
+        (64 << 20..space().f_bfree * space().f_frsize).contains(&free)
+    })
+    .await;
+    for number in 0..12 {
+        write(&fixture.member.client(), number).await.unwrap();
     }
 }

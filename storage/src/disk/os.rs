@@ -140,11 +140,13 @@ impl Disk for RealDisk {
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let stats = rustix::fs::statvfs(path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+        let device = std::os::unix::fs::MetadataExt::dev(&path.metadata()?);
+        let free_blocks = platform().writable_blocks(device, &stats);
         Ok(DiskSpace {
             // A file system that creates inodes on demand, such as Btrfs, reports that it has none.
             free_inodes: (stats.f_files > 0).then_some(stats.f_favail),
-            device: Some(std::os::unix::fs::MetadataExt::dev(&path.metadata()?)),
-            ..DiskSpace::new(bytes(stats.f_bavail), bytes(stats.f_blocks))
+            device: Some(device),
+            ..DiskSpace::new(bytes(free_blocks), bytes(stats.f_blocks))
         })
     }
 
@@ -250,6 +252,18 @@ impl DiskFile for RealFile {
     fn is_unlinked(&self) -> bool {
         let metadata = self.file.metadata();
         metadata.is_ok_and(|metadata| std::os::unix::fs::MetadataExt::nlink(&metadata) == 0)
+    }
+
+    fn is_missing_from(&self, path: &Path) -> bool {
+        use std::os::unix::fs::MetadataExt;
+        let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
+        match path.metadata().map(identity) {
+            Ok(named) => self.file.metadata().is_ok_and(|own| identity(own) != named),
+            Err(error) => matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ),
+        }
     }
 
     fn is_open_elsewhere(&self) -> Option<bool> {
@@ -525,6 +539,24 @@ mod tests {
             assert!(matches!(Wal::try_exists(&*disk, &path), Err(Fault::Io { .. })));
             assert!(!Tables::try_exists(&*disk, &missing).unwrap());
             assert!(!Wal::try_exists(&*disk, &missing).unwrap());
+        }
+    }
+
+    #[test]
+    fn a_file_is_missing_only_if_its_path_leads_to_nothing_or_to_another_file() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (path, moved) = (scratch.path().join("db"), scratch.path().join("moved"));
+        let file = RealDisk::new().open(&path, true).unwrap();
+        assert!(!file.is_missing_from(&path));
+        std::fs::rename(&path, &moved).unwrap();
+        assert!(file.is_missing_from(&path));
+        std::fs::copy(&moved, &path).unwrap();
+        assert!(file.is_missing_from(&path));
+        // A link to itself makes the lookup fail, and a link to the file leads there.
+        for target in [&path, &moved] {
+            std::fs::remove_file(&path).unwrap();
+            std::os::unix::fs::symlink(target, &path).unwrap();
+            assert!(!file.is_missing_from(&path));
         }
     }
 

@@ -144,6 +144,8 @@ pub struct EncodingState {
 pub struct FileUsage {
     /// Differs between all database files that are open at the same time.
     pub file_id: usize,
+    /// Bytes that the file takes on the disk.
+    pub disk_bytes: u64,
     /// Bytes of the pages that are not free.
     pub used_bytes: u64,
     /// The part of `used_bytes` that holds no row: the trees' overhead, and replaced pages that are not free yet. It grows while
@@ -194,6 +196,7 @@ impl WriteState {
         Summary {
             usage: FileUsage {
                 file_id: Arc::as_ptr(&self.engine).addr(),
+                disk_bytes,
                 used_bytes,
                 overhead_bytes,
                 reusable_bytes: disk_bytes.saturating_sub(used_bytes + self.engine.file.unsynced_bytes()),
@@ -277,7 +280,7 @@ impl Tables {
             encoder: Encoder::load(&encoding, &stored)?,
         };
         let opened = Self::over(disk, engine, ledger, cache_bytes)?;
-        let bulk = BulkReader::of(&opened.writer.lock().engine.file)?;
+        let bulk = BulkReader::of(&opened.writer.lock().engine.file, cache_bytes)?;
         opened.publish(&opened.writer.lock(), bulk.map(Arc::new), true)?;
         Ok(opened)
     }
@@ -543,7 +546,7 @@ impl Tables {
         *self.summary.lock() = summary;
         writer.is_durable = durable;
         let bulk = if durable {
-            BulkReader::of(&writer.engine.file)?.map(Arc::new)
+            BulkReader::of(&writer.engine.file, self.cache_bytes)?.map(Arc::new)
         } else if only_appends {
             // An append leaves the pages of the last durable commit in place, so that commit's reader stays valid.
             self.newest().bulk.clone()
@@ -633,6 +636,13 @@ impl Tables {
     /// The database file.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Whether [`Tables::path`] no longer leads to this database's file. That is also the case for a moment while a rewrite or a
+    /// snapshot replaces the file. It may block on the disk.
+    pub fn is_file_missing(&self) -> bool {
+        let file = self.newest().engine.file.disk_file();
+        file.is_missing_from(&self.path)
     }
 
     /// Returns a read transaction on the newest commit, which stays readable while it is held.

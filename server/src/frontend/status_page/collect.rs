@@ -154,11 +154,9 @@ pub(super) async fn report(
         report.hide_keys();
     }
     report.problems = problems::find(&report, status.leader != 0);
+    problems::add_local(context, &mut report);
     let unable = problems::of_service(context, &report.member_id);
     report.problems.extend(unable);
-    report
-        .problems
-        .extend(problems::of_volumes(context, &report.member_id));
     for flaw in certificates.flaws() {
         report.problems.push(restart::problem(&flaw, &report.member_id));
     }

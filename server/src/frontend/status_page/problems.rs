@@ -1,9 +1,10 @@
 //! Decides what in a report needs attention, so that the page and `kelson status` agree. The alert rules in
 //! `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
 
-use kelson_storage::limits::WAL_SEGMENT_BYTES;
+use kelson_raft::space::QUOTA_ROOM_PERCENT;
+use kelson_storage::disk::DiskSpace;
 
-use super::report::{FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
+use super::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
 use super::units::{bytes, micros, percent, seconds};
 use crate::api::services::{ServiceContext, volumes};
 
@@ -20,14 +21,6 @@ const ARCHIVE_SECONDS: u64 = 300;
 /// Median fsync latency from which a disk is slow, in microseconds: the default heartbeat interval, and several times
 /// what a rotating disk takes.
 const SLOW_FSYNC_US: u64 = 100_000;
-/// Free space below which a disk is full: the next WAL segment may not fit.
-const FULL_BYTES: u64 = WAL_SEGMENT_BYTES;
-/// Free space below which a disk of any size is nearly full.
-const NEARLY_FULL_BYTES: u64 = 4 * WAL_SEGMENT_BYTES;
-/// Share of free space below which a disk is nearly full, in percent, unless [`AMPLE_BYTES`] are free.
-const NEARLY_FULL_PERCENT: u64 = 10;
-/// Free space that is enough on a disk of any size: 5 times the default quota.
-const AMPLE_BYTES: u64 = 10 << 30;
 /// Remaining validity below which a certificate is a problem: 28 days. Tools usually renew a 90-day certificate with 30
 /// days left, so a longer time would report a rotation that works.
 const EXPIRY_SECONDS: u64 = 28 * 24 * 3600;
@@ -39,15 +32,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
         let text = "No leader: this member cannot serve writes or linearizable reads.";
         problems.push(warning("no_leader", None, text).critical_if(true));
     }
-    for alarm in &report.alarms {
-        let advice = match alarm.alarm.as_str() {
-            "NOSPACE" => "puts are refused. Delete keys, compact, or raise the quota.",
-            _ => "requests are refused until it is disarmed.",
-        };
-        let name = report.name_of(&alarm.member_id);
-        let text = format!("{} alarm of member {name}: {advice}", alarm.alarm);
-        problems.push(warning_about("alarm", &alarm.member_id, text).critical_if(true));
-    }
+    problems.extend(report.alarms.iter().map(|raised| alarm(report, raised)));
     for member in &report.members {
         let name = report.name_of(&member.id);
         problems.extend(contact(report, member, name));
@@ -88,12 +73,23 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems
 }
 
-/// Returns the warnings about the volumes of this member, whose id is `member_id`.
-pub(super) fn of_volumes(context: &ServiceContext, member_id: &str) -> Vec<Problem> {
+/// Adds what is wrong with the volumes and the files of this member to the problems of its `report`.
+pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
+    let member_id = Some(report.member_id.as_str());
     let found = volumes::warnings(context.node.volumes(), context.quota_bytes()).into_iter();
-    found
-        .map(|it| warning(it.kind, Some(member_id), it.symptom).with_remedy(it.remedy))
-        .collect()
+    (report.problems).extend(found.map(|it| warning(it.kind, member_id, it.symptom).with_remedy(it.remedy)));
+    if let Some(path) = context.node.missing_file() {
+        // The stall is only a consequence.
+        (report.problems).retain(|it| it.kind != "stalled_disk" || it.member_id.as_deref() != member_id);
+        let text = format!(
+            "{} was deleted, moved or replaced, so the member refuses writes.",
+            path.display()
+        );
+        let remedy =
+            "Do not stop the member before you have a snapshot; see docs/recovery.md#files-were-deleted.";
+        let problem = warning("missing_file", member_id, text).with_remedy(remedy);
+        report.problems.insert(0, problem.critical_if(true));
+    }
 }
 
 /// Returns the problem that this member, whose id is `member_id`, is unable to serve. It is not critical, because its cause is
@@ -149,6 +145,29 @@ impl Problem {
     }
 }
 
+fn alarm(report: &Report, alarm: &Alarm) -> Problem {
+    let about = |effect| {
+        let text = format!(
+            "{} alarm of member {}: {effect}",
+            alarm.alarm,
+            report.name_of(&alarm.member_id)
+        );
+        warning_about("alarm", &alarm.member_id, text).critical_if(true)
+    };
+    // An alarm does not record whether a disk or the quota has raised it.
+    let mut free = report.members.iter().filter_map(|member| member.disk_free_bytes);
+    let has_full_disk = free.any(|free| free < DiskSpace::CRITICAL_BYTES);
+    let fills_quota = report.database.quota_bytes.is_some_and(|quota| {
+        u128::from(report.database.in_use_bytes) * 100 >= u128::from(quota) * u128::from(QUOTA_ROOM_PERCENT)
+    });
+    match alarm.alarm.as_str() {
+        "NOSPACE" if has_full_disk && !fills_quota => about("puts are refused, and a disk is full.")
+            .with_remedy("Delete other files, enlarge the disk, or delete keys and compact."),
+        "NOSPACE" => about("puts are refused. Delete keys, compact, or raise the quota."),
+        _ => about("requests are refused until it is disarmed."),
+    }
+}
+
 fn contact(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     if member.is_connected {
         let lag = member.lag_entries.filter(|lag| *lag >= LAG_ENTRIES)?;
@@ -196,11 +215,10 @@ fn disk_speed(member: &Member, name: &str) -> Option<Problem> {
 
 fn disk_space(member: &Member, name: &str) -> Option<Problem> {
     let (free, total) = member.disk_free_bytes.zip(member.disk_total_bytes)?;
-    let wanted = (total / 100 * NEARLY_FULL_PERCENT).clamp(NEARLY_FULL_BYTES, AMPLE_BYTES);
-    if free >= wanted {
+    if free >= DiskSpace::new(free, total).warning_bytes() {
         return None;
     }
-    let is_full = free < FULL_BYTES;
+    let is_full = free < DiskSpace::CRITICAL_BYTES;
     let text = format!(
         "The disk of member {name} is {}: {} ({}) is free, and the member stops when a write fails.",
         if is_full { "full" } else { "nearly full" },
@@ -312,7 +330,7 @@ fn compaction_near_quota(report: &Report) -> Option<Problem> {
         "History was discarded {} ago, because the database was near its quota or short of disk space.",
         seconds(age)
     );
-    let remedy = "Find the writer under \"Written most\" on the status page or with `kelson status`, or raise the quota.";
+    let remedy = "Find the writer under \"Written most\" on the status page or with `kelson status`, or raise the quota or enlarge the disk.";
     (age < NEAR_QUOTA_SECONDS)
         .then(|| warning("compaction_near_quota", Some(&report.member_id), text).with_remedy(remedy))
 }
@@ -478,6 +496,23 @@ mod tests {
                 (peer.disk_free_bytes, peer.disk_total_bytes) = (Some(free_mib << 20), Some(total_mib << 20));
             });
             assert_eq!(found, expected, "{free_mib} of {total_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn a_larger_quota_is_not_advised_for_a_full_disk() {
+        for (free_mib, in_use_bytes, advises_quota) in [(20, 10, false), (20, 95, true), (900, 10, true)] {
+            let mut report = Report::default();
+            (report.database.in_use_bytes, report.database.quota_bytes) = (in_use_bytes, Some(100));
+            report.members.push(Member {
+                disk_free_bytes: Some(free_mib << 20),
+                ..Member::default()
+            });
+            let raised = Alarm {
+                member_id: "a1".to_owned(),
+                alarm: "NOSPACE".to_owned(),
+            };
+            assert_eq!(alarm(&report, &raised).text.contains("quota"), advises_quota);
         }
     }
 
