@@ -78,6 +78,13 @@ pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
         .ok()
         .zip(rest)
         .map(|(days, rest)| days * DAY + rest);
+    // Such as `1.5d`.
+    let fractional = || {
+        go_value::parse_duration(text)
+            .ok()
+            .filter(|_| !text.starts_with(['-', '+']))
+    };
+    let period = period.or_else(|| Some(fractional()?.length()));
     period.ok_or_else(|| "expected a duration such as 7d, 36h or 10m".to_owned())
 }
 
@@ -139,8 +146,11 @@ mod tests {
     #[test]
     fn periods_may_have_days() {
         let hours = |text| parse_period(text).map(|period| period.as_secs() / 3600);
-        assert_eq!(["7d", "1d12h", "120m"].map(hours), [Ok(168), Ok(36), Ok(2)]);
-        for text in ["", "7", "d", "-1h", "1d-1h", "1.5d", "7days", "1w"] {
+        assert_eq!(
+            ["7d", "1d12h", "1.5d", "120m"].map(hours),
+            [Ok(168), Ok(36), Ok(36), Ok(2)]
+        );
+        for text in ["", "7", "d", "-1h", "1d-1h", "7days", "1w"] {
             assert!(hours(text).is_err(), "{text}");
         }
     }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::LogOutput;
-use super::flags::go_value::parse_duration;
 use super::flags::merge::Values;
+use super::flags::quantity;
 
 /// Lifetime of a token unless a flag sets it. Source: etcd.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
@@ -107,7 +107,7 @@ fn token(text: &str, simple_ttl: Duration) -> Result<(TokenKind, Duration), Stri
         "" => Ok((TokenKind::None, simple_ttl)),
         "simple" => Ok((TokenKind::Simple, simple_ttl)),
         "jwt" => {
-            let ttl = parse_duration(option("ttl").unwrap_or("0"))
+            let ttl = quantity::duration(option("ttl").unwrap_or("0"))
                 .map_err(|why| format!("has a bad ttl: {why}"))?;
             let kind = TokenKind::Jwt {
                 sign_method: option("sign-method").ok_or("needs a sign-method")?.to_owned(),

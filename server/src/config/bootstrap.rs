@@ -52,6 +52,12 @@ impl Bootstrap {
 
     /// As [`Self::new`], with an error that says whether another attempt may succeed. Blocks on name resolution.
     pub(crate) fn attempt(name: &str, cluster: &ClusterSettings) -> Result<Self, BootstrapError> {
+        if name.contains([',', '=']) {
+            return Err(format!(
+                "--name {name:?} has a comma or an equals sign, which separate the names and URLs of --initial-cluster"
+            )
+            .into());
+        }
         let by_name = parse(&cluster.initial_cluster)
             .map_err(|cause| format!("error setting up initial cluster: {cause}"))?;
         if by_name.is_empty() {
@@ -88,7 +94,9 @@ impl Bootstrap {
 fn parse(text: &str) -> Result<UrlsByName, String> {
     let mut by_name: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for entry in text.split(',').filter(|entry| !entry.is_empty()) {
-        let (name, url) = entry.split_once('=').unwrap_or((entry, ""));
+        let (name, url) = entry.split_once('=').ok_or_else(|| {
+            format!("{entry:?} is not NAME=URL, such as m1=http://10.0.0.1:2380; a name cannot have a comma")
+        })?;
         by_name.entry(name.trim().to_owned()).or_default().push(url);
     }
     by_name
@@ -230,12 +238,15 @@ mod tests {
             (
                 "a",
                 "http://127.0.0.1:1",
-                "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ",
+                "error setting up initial cluster: \"a\" is not NAME=URL, such as m1=http://10.0.0.1:2380; \
+                 a name cannot have a comma",
             ),
         ] {
             let error = Bootstrap::new("a", &settings(cluster, advertised)).expect_err(cluster);
             assert_eq!(error, message);
         }
+        let error = Bootstrap::new("a,b", &settings("a,b=http://a:1", "http://a:1")).unwrap_err();
+        assert!(error.starts_with(r#"--name "a,b" has a comma"#), "{error}");
     }
 
     #[test]

@@ -138,31 +138,31 @@ fn syntax_errors_name_the_flag() {
         ),
         (
             "--snapshot-count=abc",
-            "invalid value \"abc\" for flag -snapshot-count: parse error",
+            "invalid value \"abc\" for flag -snapshot-count: parse error; expected a whole number that is not negative, such as 10",
         ),
         (
-            "--heartbeat-interval=1s",
-            "invalid value \"1s\" for flag -heartbeat-interval: parse error",
+            "--heartbeat-interval=1us",
+            "invalid value \"1us\" for flag -heartbeat-interval: parse error; expected a whole number of ms, such as 300, or a duration such as 2s",
         ),
         (
             "--heartbeat-interval=-1",
-            "invalid value \"-1\" for flag -heartbeat-interval: parse error",
+            "invalid value \"-1\" for flag -heartbeat-interval: parse error; expected a whole number of ms, such as 300, or a duration such as 2s",
         ),
         (
             "--pre-vote=maybe",
-            "invalid boolean value \"maybe\" for -pre-vote: parse error",
+            "invalid boolean value \"maybe\" for -pre-vote: parse error; expected true or false",
         ),
         (
             "--listen-client-urls=foo",
-            "invalid value \"foo\" for flag -listen-client-urls: URL scheme must be http, https, unix, or unixs: foo",
+            "invalid value \"foo\" for flag -listen-client-urls: URL scheme must be http, https, unix, or unixs: foo; expected a URL such as http://127.0.0.1:2379",
         ),
         (
             "--initial-cluster-state=old",
-            "invalid value \"old\" for flag -initial-cluster-state: invalid value",
+            "invalid value \"old\" for flag -initial-cluster-state: invalid value; expected one of new, existing",
         ),
         (
             "--feature-gates=Bogus=true",
-            "invalid value \"Bogus=true\" for flag -feature-gates: unrecognized feature gate: Bogus",
+            "invalid value \"Bogus=true\" for flag -feature-gates: unrecognized feature gate: Bogus; expected gates such as LeaseCheckpoint=true",
         ),
     ] {
         assert_eq!(
@@ -482,7 +482,7 @@ fn a_variable_beside_its_flag_is_fatal_even_when_equal() {
 fn a_bad_variable_is_refused_with_its_name() {
     assert_eq!(
         read("", &[("ETCD_SNAPSHOT_COUNT", "abc")]).expect_err("bad"),
-        Ending::Invalid("invalid value \"abc\" for ETCD_SNAPSHOT_COUNT: parse error".into())
+        Ending::Invalid("invalid value \"abc\" for ETCD_SNAPSHOT_COUNT: parse error; expected a whole number that is not negative, such as 10".into())
     );
 }
 
@@ -829,7 +829,7 @@ fn tls13_suites_may_be_listed_and_leave_tls12_to_the_others() {
 
 #[test]
 fn a_malformed_prefix_rule_stops_the_start() {
-    assert!(refused("--quota-prefix-bytes=/a/=1,/b/=1GiB").contains(r#"invalid rule "/b/=1GiB""#));
+    assert!(refused("--quota-prefix-bytes=/a/=1,/b/=much").contains(r#"invalid rule "/b/=much""#));
     let variable = [(
         "ETCD_QUOTA_PREFIX_BYTES".to_owned(),
         "/a/*/=1\n/b/=-1\n".to_owned(),

@@ -10,8 +10,8 @@ use kelson_storage::limits::CACHE_BYTES_DEFAULT;
 
 use super::auth::AuthSettings;
 use super::diagnostics::Note;
-use super::flags::go_value::parse_duration;
 use super::flags::merge::Values;
+use super::flags::quantity;
 use super::http::HttpSettings;
 use super::tls::Security;
 use super::urls::Url;
@@ -433,7 +433,7 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>
     let retention = match number {
         Some(number) => number,
         None => {
-            let duration = parse_duration(retention)
+            let duration = quantity::duration(retention)
                 .map_err(|cause| format!("error parsing CompactionRetention: {cause}"))?;
             u64::try_from(duration.0).unwrap_or(0)
         }

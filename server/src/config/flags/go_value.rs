@@ -121,7 +121,8 @@ fn parse_magnitude(text: &str) -> Result<u64, String> {
     Ok(value)
 }
 
-/// `time.ParseDuration`, as the `flag` package reports it: whatever is wrong is a parse error.
+/// `time.ParseDuration`, as the `flag` package reports it: whatever is wrong is a parse error. Unlike Go, it also
+/// takes days of 24 hours, as in `7d`.
 pub fn parse_duration(text: &str) -> Result<GoDuration, String> {
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -169,6 +170,7 @@ fn duration_part(text: &str) -> Option<(u128, &str)> {
         "s" => 1_000_000_000,
         "m" => 60 * 1_000_000_000,
         "h" => 3_600 * 1_000_000_000,
+        "d" => 24 * 3_600 * 1_000_000_000,
         _ => return None,
     };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -247,6 +249,7 @@ mod tests {
             ("1.5s", 1_500_000_000),
             (".5m", 30 * SECOND),
             ("2h", 7200 * SECOND),
+            ("1.5d1h", 37 * 3600 * SECOND),
             ("-5s", -5 * SECOND),
             ("1us", 1000),
             ("1µs", 1000),

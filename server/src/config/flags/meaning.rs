@@ -1,7 +1,7 @@
 //! [`Meaning`]: what the name of a setting stands for, including the names of etcd 3.5 and 3.6.
 
-use super::go_value;
 use super::parse::Arity;
+use super::quantity;
 use crate::config::feature_gates::GATES;
 use crate::config::flags::{self, Flag, Kind};
 
@@ -54,7 +54,7 @@ impl Meaning {
     pub(super) fn check(self, text: &str) -> Result<(), String> {
         match self {
             Self::Flag(flag) | Self::Renamed(flag) => flag.read(text).map(|_| ()),
-            Self::Gate(_) => go_value::parse_bool(text).map(|_| ()),
+            Self::Gate(_) => quantity::boolean(text).map(|_| ()),
         }
     }
 }

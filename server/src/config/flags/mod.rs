@@ -1,6 +1,6 @@
 //! Every flag of etcd 3.7 and Kelson's own, as data: its type, its default and its level of [`Support`].
 //!
-//! `table.rs` is the only list of flags. [`parse`] splits the command line, [`go_value`] parses values,
+//! `table.rs` is the only list of flags. [`parse`] splits the command line, [`go_value`] and `quantity` parse values,
 //! [`mod@file`] reads the YAML file, and [`merge`] combines the sources. `--help` ([`usage`]) and the
 //! flag reference in `docs/flags.md` are generated from the table. [`suggest`] corrects mistyped names.
 
@@ -9,6 +9,7 @@ pub mod go_value;
 mod meaning;
 pub mod merge;
 pub mod parse;
+pub(crate) mod quantity;
 #[cfg(test)]
 mod reference;
 pub mod suggest;
@@ -18,6 +19,7 @@ mod yaml;
 
 use self::go_value::GoDuration;
 use self::parse::Arity;
+use self::quantity::expected;
 use super::feature_gates::FeatureGates;
 use super::urls::Url;
 use crate::base::{list, secret};
@@ -108,7 +110,8 @@ impl Flag {
         }
     }
 
-    /// Reads a value; the error is the cause that Go's or etcd's flag type names.
+    /// Reads a value; the error is the cause that Go's or etcd's flag type names, and an example. A flag whose name ends in
+    /// `-bytes` takes a unit.
     pub fn read(&self, text: &str) -> Result<Value, String> {
         let is_list = self.kind == Kind::Gates || TEXT_LISTS.contains(&self.name);
         let text = &*if is_list {
@@ -116,18 +119,36 @@ impl Flag {
         } else {
             text.into()
         };
+        let is_size = self.name.ends_with("-bytes");
         Ok(match self.kind {
-            Kind::Bool => Value::Bool(go_value::parse_bool(text)?),
-            Kind::Int => Value::Int(go_value::parse_int(text)?),
-            Kind::Uint => Value::Uint(go_value::parse_uint(text)?),
-            Kind::Uint32 => Value::Uint(go_value::parse_uint32(text)?.into()),
-            Kind::Duration => Value::Duration(go_value::parse_duration(text)?),
+            Kind::Bool => Value::Bool(quantity::boolean(text)?),
+            Kind::Int if is_size => Value::Int(quantity::signed_size(text)?),
+            Kind::Int => Value::Int(quantity::integer(text)?),
+            Kind::Uint => Value::Uint(match self.name {
+                "heartbeat-interval" | "election-timeout" => quantity::ticks(text, "ms")?,
+                "auth-token-ttl" => quantity::ticks(text, "s")?,
+                "bootstrap-defrag-threshold-megabytes" => quantity::mebibytes(text)?,
+                _ if is_size => quantity::size(text)?,
+                _ => quantity::unsigned(text)?,
+            }),
+            Kind::Uint32 => {
+                let number =
+                    go_value::parse_uint32(text).map_err(expected("a whole number, such as 1000"))?;
+                Value::Uint(number.into())
+            }
+            Kind::Duration => Value::Duration(quantity::duration(text)?),
             Kind::UrlsOrNone if text.is_empty() => Value::Urls(Vec::new()),
             // As in etcd, an empty value stands for the default.
             Kind::Urls if text.is_empty() => Value::Urls(Url::parse_list(self.default)?),
-            Kind::Urls | Kind::UrlsOrNone => Value::Urls(Url::parse_list(text)?),
-            Kind::OneOf(words) if !words.contains(&text) => return Err("invalid value".to_owned()),
-            Kind::Gates => Value::Gates(FeatureGates::parse(text)?),
+            Kind::Urls | Kind::UrlsOrNone => {
+                Value::Urls(Url::parse_list(text).map_err(expected("a URL such as http://127.0.0.1:2379"))?)
+            }
+            Kind::OneOf(words) if !words.contains(&text) => {
+                return Err(format!("invalid value; expected one of {}", words.join(", ")));
+            }
+            Kind::Gates => Value::Gates(
+                FeatureGates::parse(text).map_err(expected("gates such as LeaseCheckpoint=true"))?,
+            ),
             Kind::Text | Kind::OneOf(_) | Kind::Discarded => Value::Text(text.to_owned()),
         })
     }
@@ -253,6 +274,23 @@ mod tests {
             assert!(names.insert(flag.name), "{} twice", flag.name);
         }
         assert!(FORMER_NAMES.iter().all(|name| find(name).is_some()));
+    }
+
+    #[test]
+    fn every_size_and_duration_takes_a_unit_and_every_error_has_an_example() {
+        for flag in all() {
+            if flag.name.ends_with("-bytes") && flag.kind != Kind::Text {
+                assert_eq!(flag.read("2KiB"), Ok(flag.read("2048").unwrap()), "{}", flag.name);
+            }
+            if flag.kind == Kind::Duration {
+                assert_eq!(flag.read("1d"), Ok(flag.read("24h").unwrap()), "{}", flag.name);
+            }
+            if let Err(error) = flag.read("?") {
+                let example = error.split_once("; expected ").expect(flag.name).1;
+                let is_valid = |word: &str| flag.read(word.trim_end_matches(',')).is_ok();
+                assert!(example.split(' ').any(is_valid), "{}: {error}", flag.name);
+            }
+        }
     }
 
     #[test]

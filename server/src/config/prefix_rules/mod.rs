@@ -8,6 +8,7 @@ use kelson_storage::mvcc::index::prefixes::child_of;
 
 pub(crate) use self::flaws::Flaw;
 use super::flags::go_value::parse_int;
+use super::flags::quantity::signed_size;
 use super::validate::quota_bytes;
 use crate::base::key_text::{bounded, escape, unescape};
 
@@ -150,13 +151,13 @@ impl PrefixRules {
 impl PrefixRule {
     fn parse(text: &str) -> Result<Self, &'static str> {
         let (pattern, size) = text.rsplit_once('=').ok_or("write it as PREFIX=BYTES")?;
-        let size =
-            parse_int(size.trim()).map_err(|_| "the size must be a whole number of bytes, without a unit")?;
+        let has_unit = parse_int(size.trim()).is_err();
+        let size = signed_size(size.trim()).map_err(|_| "expected a size such as 1GiB, 500MB or 1048576")?;
         let pattern = pattern.trim_end();
         if pattern.is_empty() {
             return Err("it has no prefix");
         }
-        if has_rule_inside(pattern) {
+        if has_rule_inside(pattern, has_unit) {
             return Err("separate rules by commas");
         }
         let at_star = pattern
@@ -215,12 +216,15 @@ fn items(list: &str) -> impl DoubleEndedIterator<Item = &str> {
 }
 
 /// Whether `pattern` looks like `/a/=100 /b/`: a whole rule, a separator other than a comma, and the next rule's prefix.
-fn has_rule_inside(pattern: &str) -> bool {
+///
+/// A size with a unit counts only if the outer rule `has_unit` too, because release 0.6.0 starts with `/a/=1GiB /b/=1`.
+fn has_rule_inside(pattern: &str, has_unit: bool) -> bool {
+    let parse_size = if has_unit { signed_size } else { parse_int };
     let is_separator = |character: char| character.is_whitespace() || character == ';';
     let mut after_signs = pattern.split('=').skip(1);
     after_signs.any(|rest| {
         rest.split_once(is_separator)
-            .is_some_and(|(size, _)| parse_int(size).is_ok())
+            .is_some_and(|(size, _)| parse_size(size).is_ok())
     })
 }
 
@@ -292,7 +296,8 @@ mod tests {
             (rules.to_string(), flaws.len())
         };
         assert_eq!(read("/a/=1,/b/=2", "/c/=3"), ("/a/=1,/b/=2,/c/=3".to_owned(), 0));
-        assert_eq!(read("/a/=1,/b/=1GiB", "/a/=3"), ("/a/=3".to_owned(), 2));
+        assert_eq!(read("/a/=1,/b/=much", "/a/=3"), ("/a/=3".to_owned(), 2));
+        assert_eq!(read("/a/=1KiB", "/b/=1kB"), ("/a/=1024,/b/=1000".to_owned(), 0));
         assert_eq!(read("/a/=1", ""), (String::new(), 1));
         let many = Vec::from_iter((0..640).map(|number| format!("/{number}/=1")));
         assert_eq!(read(&many.join(","), "/c/=3").0.split(',').count(), RULES_MAX);
@@ -315,7 +320,8 @@ mod tests {
         for rule in [
             "/a/",
             "/a/=",
-            "/a/=1GiB",
+            "/a/=1GiBs",
+            "/a/=1GiB /b/=1GiB",
             "/a/=1.5",
             "=1",
             "/a/*=1",
