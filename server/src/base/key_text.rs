@@ -1,4 +1,6 @@
-//! Keys as printable ASCII, which is safe in a page, a log and a terminal whatever bytes they hold.
+//! Keys as printable text, which is safe in a page, a log and a terminal whatever bytes they hold.
+//!
+//! Logs and metrics get ASCII. What is shown to a person also keeps the printable characters of other scripts.
 
 use std::fmt::Write;
 
@@ -27,11 +29,51 @@ pub(crate) fn bounded(bytes: impl AsRef<[u8]>) -> String {
     }
 }
 
-/// Escapes all that is not printable ASCII, so that a server's text cannot control the terminal.
+/// Whether `character` is a letter, mark, number, punctuation, symbol or the ASCII space, as for Go's `unicode.IsPrint`.
+/// Control characters, other spaces and format characters, such as those that reverse the direction of text, are not.
+pub(crate) fn is_printable(character: char) -> bool {
+    match character.is_ascii() {
+        true => !character.is_ascii_control(),
+        // The standard library offers its table only this way. It escapes a combining mark at the start of a text.
+        false => format!("a{character}").escape_debug().nth(1) == Some(character),
+    }
+}
+
+/// Turns the `\xNN` in the result of [`escape`] back into characters, where they are printable UTF-8 beyond ASCII.
+/// [`unescape`] returns the same bytes for both texts.
+pub(crate) fn readable(escaped: &str) -> String {
+    let (mut text, mut rest) = (String::with_capacity(escaped.len()), escaped);
+    while let Some(start) = rest.find('\\') {
+        text += &rest[..start];
+        rest = &rest[start..];
+        // A character has 2 to 4 bytes, of which each is written with 4.
+        let character = [8, 12, 16].into_iter().find_map(|length| {
+            let bytes = unescape(rest.get(..length)?).filter(|bytes| bytes.len() * 4 == length)?;
+            let character: char = str::from_utf8(&bytes).ok()?.parse().ok()?;
+            is_printable(character).then(|| (character.to_string(), length))
+        });
+        let backslashes = if rest.starts_with(r"\\") { 2 } else { 1 };
+        let (shown, length) = character.unwrap_or_else(|| (rest[..backslashes].to_owned(), backslashes));
+        text += &shown;
+        rest = &rest[length..];
+    }
+    text + rest
+}
+
+/// Escapes all that is not printable, so that a server's text cannot control the terminal.
 pub(crate) fn printable(text: &str) -> String {
-    let escape = |character: char| match character {
-        ' '..='~' => character.to_string(),
-        _ => character.escape_default().to_string(),
+    escape_unless(is_printable, text)
+}
+
+/// Escapes all that is not printable ASCII, for the log.
+pub(crate) fn ascii(text: &str) -> String {
+    escape_unless(|character| (' '..='~').contains(&character), text)
+}
+
+fn escape_unless(is_kept: fn(char) -> bool, text: &str) -> String {
+    let escape = |character: char| match is_kept(character) {
+        true => character.to_string(),
+        false => character.escape_default().to_string(),
     };
     text.chars().map(escape).collect()
 }
@@ -82,6 +124,23 @@ mod tests {
         assert_eq!(unescape(&text), Some(bytes));
         assert_eq!(unescape("é"), Some("é".into()));
         assert_eq!(["\\", "\\q", "\\x4", "\\xzz"].map(unescape), [const { None }; 4]);
+    }
+
+    #[test]
+    fn only_printable_utf8_is_shown_as_text_and_it_comes_back() {
+        for (bytes, shown) in [
+            ("café/日本/🦀/e\u{301}".as_bytes(), "café/日本/🦀/e\u{301}"),
+            (br"\xc3\xa9", r"\\xc3\\xa9"),
+            (b"\\\xc3\xa9\xc3", r"\\é\xc3"),
+            (
+                "\u{85}\u{202e}\u{a0}\n".as_bytes(),
+                r"\xc2\x85\xe2\x80\xae\xc2\xa0\x0a",
+            ),
+        ] {
+            assert_eq!(readable(&escape(bytes)), shown);
+            assert_eq!(unescape(shown).as_deref(), Some(bytes));
+        }
+        assert_eq!(printable("é\u{202e}\x1b"), r"é\u{202e}\u{1b}");
     }
 
     #[test]

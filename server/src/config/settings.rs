@@ -60,6 +60,8 @@ pub(crate) struct LaterSettings {
     pub(crate) traces: Option<TraceSettings>,
     /// `--auth-root-password-file`.
     pub(crate) root_password_file: Option<PathBuf>,
+    /// Whether the member belongs to an embedded cluster, such as that of `kelson dev`, which deletes its data. No flag sets it.
+    pub(crate) is_throwaway: bool,
 }
 
 impl LaterSettings {
@@ -94,6 +96,7 @@ impl LaterSettings {
             self_add: SelfAdd::of(values, config)?,
             traces: TraceSettings::of(values, &config.name, notes)?,
             root_password_file: path("auth-root-password-file"),
+            is_throwaway: false,
             shadow_dir: path("shadow-dir"),
             leases,
             restored,

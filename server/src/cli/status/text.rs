@@ -355,12 +355,12 @@ fn table(rows: &Rows) -> String {
         .collect();
     let width = |column: usize| {
         let padded = rows.iter().filter(|row| column + 1 < row.len());
-        padded.map(|row| row[column].len()).max().unwrap_or(0)
+        padded.map(|row| row[column].chars().count()).max().unwrap_or(0)
     };
     let mut text = String::new();
     for row in &rows {
         let pad = |(column, cell): (usize, &String)| {
-            cell.clone() + &" ".repeat(width(column).saturating_sub(cell.len()) + 2)
+            cell.clone() + &" ".repeat(width(column).saturating_sub(cell.chars().count()) + 2)
         };
         text += row.iter().enumerate().map(pad).collect::<String>().trim_end();
         text.push('\n');

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use kelson_storage::mvcc::index::prefixes::Usage;
 
 use super::report::{Breakdown, Row};
-use crate::base::key_text::escape;
+use crate::base::key_text::{escape, readable};
 
 /// Most rows that are replaced by their children. Each costs one more listing.
 const EXPANSIONS_MAX: usize = 2;
@@ -42,13 +42,13 @@ pub(super) fn breakdown(
         rows = heaviest(rows);
     }
     let row = |usage: &Usage| Row {
-        name: escape(&usage.name),
+        name: readable(&escape(&usage.name)),
         is_prefix: usage.is_prefix,
         count: usage.count,
         bytes: usage.bytes,
     };
     Breakdown {
-        prefix: escape(prefix),
+        prefix: readable(&escape(prefix)),
         count: total.count,
         bytes: total.bytes,
         other_count: rows

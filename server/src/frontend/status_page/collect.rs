@@ -17,7 +17,7 @@ use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
 use crate::archive::member::Task;
 use crate::base::clock::wall_time;
-use crate::base::key_text::{self, bounded};
+use crate::base::key_text::{self, bounded, readable};
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::config::prefix_rules::Flaw;
 use crate::config::urls::Url;
@@ -43,6 +43,7 @@ const URLS_MAX: usize = 4;
 pub(super) struct Settings {
     listeners: Vec<report::Listener>,
     unsafe_no_fsync: bool,
+    is_throwaway: bool,
     max_learners: u64,
     compacts_near_quota: bool,
     flawed_rules: Vec<report::FlawedRule>,
@@ -57,6 +58,7 @@ impl Settings {
         Self {
             listeners: listeners(&settings.config),
             unsafe_no_fsync: settings.config.unsafe_no_fsync,
+            is_throwaway: settings.later.is_throwaway,
             max_learners: settings.config.membership.max_learners,
             compacts_near_quota: settings.later.quotas.compacts_near_quota,
             flawed_rules: settings.later.quotas.flawed_rules.iter().map(flawed).collect(),
@@ -146,6 +148,12 @@ pub(super) async fn report(
         report.hide_keys();
     }
     report.problems = problems::find(&report, status.leader != 0);
+    if settings.is_throwaway {
+        // The user has not set that flag, and the data is deleted anyway.
+        report
+            .problems
+            .retain(|problem| problem.kind != "unsafe_no_fsync");
+    }
     report
         .problems
         .extend(problems::of_volumes(context, &report.member_id));
@@ -205,7 +213,7 @@ fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member>
         };
         let mut member = report::Member {
             id: format!("{:x}", record.id),
-            name: bounded(&record.name),
+            name: readable(&bounded(&record.name)),
             role: role.to_owned(),
             is_connected: record.id == status.id || node.is_connected_to(record.id),
             is_witness: !record.name.is_empty() && record.client_urls.is_empty(),
@@ -327,7 +335,7 @@ fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
         .take(PREFIX_QUOTAS_MAX)
         .map(|usage| report::PrefixQuota {
             rule: usage.rule + 1,
-            prefix: Some(key_text::escape(&usage.prefix)),
+            prefix: Some(readable(&key_text::escape(&usage.prefix))),
             bytes: usage.bytes,
             limit_bytes: usage.limit_bytes,
             is_full: usage.is_full,
@@ -410,7 +418,7 @@ fn watcher(watcher: SlowWatcher) -> report::Watcher {
     report::Watcher {
         remote: watcher.remote.map(|address| address.to_string()),
         user: watcher.user.as_deref().map(bounded),
-        range: key_text::range(&watcher.key, &watcher.range_end),
+        range: readable(&key_text::range(&watcher.key, &watcher.range_end)),
         revisions_behind: watcher.revisions_behind,
         is_blocked: watcher.is_blocked,
     }
@@ -424,7 +432,7 @@ fn slow_request(request: SlowRequest) -> report::SlowRequest {
         remote: request.remote.map(|address| address.to_string()),
         user: request.user,
         common_name: request.common_name,
-        content: request.content,
+        content: readable(&request.content),
         request_bytes: request.request_bytes.map(|bytes| bytes as u64),
         response_bytes: request.response_bytes.map(|bytes| bytes as u64),
         error: request.error,

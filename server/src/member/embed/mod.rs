@@ -251,6 +251,7 @@ impl Builder {
         for note in &notes {
             note.log();
         }
+        settings.later.is_throwaway = true;
         // The flag has only the last component, because the rest need not be UTF-8.
         settings.config.data_dir = directory.join(&settings.config.data_dir);
         Ok(settings)

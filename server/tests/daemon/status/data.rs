@@ -61,6 +61,19 @@ async fn keys_and_writes_are_broken_down_by_prefix() {
 }
 
 #[tokio::test]
+async fn printable_utf8_in_a_key_is_shown_as_text() {
+    let member = Member::start(&[ALL_SLOW]).await;
+    member.put("café/\u{202e}").await;
+    let shown = report(member.ports, "?prefix=caf%C3%A9/").await;
+    let key = r"café/\xe2\x80\xae";
+    assert_eq!(column(&shown["keys"]["rows"], "name"), json!([key]));
+    let content = shown["slow_requests"]["recent"][0]["content"].as_str().unwrap();
+    assert!(content.contains(key), "{content}");
+    let text = member.command(&["--prefix", "café/"]).await.stdout;
+    assert!(text.contains(key), "{text}");
+}
+
+#[tokio::test]
 async fn a_slow_request_is_logged_and_listed_with_its_client_key_and_sizes() {
     let member = Member::start(&[ALL_SLOW]).await;
     member.put(HOSTILE_KEY).await;

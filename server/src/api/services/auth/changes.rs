@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use crate::api::services::ServiceContext;
-use crate::base::key_text::{bounded, printable};
+use crate::base::key_text::{ascii, bounded};
 use crate::rpc::convert::auth::{IntoChange, has_password, hashed_password};
 use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::new_token_key;
@@ -115,7 +115,7 @@ async fn propose(
         .collect();
     let (header, _) = context.propose(Command::Auth(Box::new(change))).await?;
     let by = context.actor().map(|actor| bounded(&*actor.name));
-    info!(change = printable(&description), by, "changed users or roles");
+    info!(change = ascii(&description), by, "changed users or roles");
     Ok(Some(header))
 }
 
