@@ -2,7 +2,10 @@
 //! stand in any order and that `-wjson` is a flag with its value, as for etcdctl.
 
 use std::cell::OnceCell;
+use std::ffi::OsString;
 use std::fmt::Display;
+use std::net::IpAddr;
+use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -14,13 +17,15 @@ use super::output::{CommandError, say};
 use crate::base::encryption::{KEY_FLAGS, KeySource};
 use crate::base::envelope::Identities;
 use crate::base::key_text::unescape;
-use crate::config::flags::go_value;
 use crate::config::flags::parse::{self, Arity, GrammarError};
+use crate::config::flags::quantity;
 
 /// A parsed command line. It has no `Debug`, because it can hold a password.
 pub(super) struct Arguments {
     /// The words that are not flags.
     pub operands: Vec<String>,
+    /// Whether the line has `--`, after which every word is an operand.
+    pub has_dashes: bool,
     /// The names and values of all environment variables.
     pub environment: Vec<(String, String)>,
     declared: Vec<Flag>,
@@ -78,8 +83,10 @@ impl Arguments {
         environment: &[(String, String)],
     ) -> Result<Option<Self>, CommandError> {
         let (mut flags, mut operands, mut rest) = (Vec::new(), Vec::new(), words.iter().cloned());
+        let mut has_dashes = false;
         while let Some(word) = rest.next() {
             if word == "--" {
+                has_dashes = true;
                 operands.extend(rest.by_ref());
             } else if is_flag(&word) {
                 let word = detach(&declared, &word);
@@ -101,6 +108,7 @@ impl Arguments {
         let long = |given: parse::Given| Some((find(&declared, &given.name)?.name, given.value));
         Ok(Some(Self {
             operands,
+            has_dashes,
             environment: environment.to_vec(),
             given: line.flags.into_iter().filter_map(long).collect(),
             declared,
@@ -111,6 +119,25 @@ impl Arguments {
     /// Returns the first operand as a path.
     pub(super) fn file(&self) -> PathBuf {
         PathBuf::from(&self.operands[0])
+    }
+
+    /// Returns the operands as the bytes that the process was given, because a key or a value need not be UTF-8. In
+    /// [`Self::operands`], such bytes have become U+FFFD.
+    pub(super) fn operand_bytes(&self) -> Vec<Vec<u8>> {
+        let mut originals = std::env::args_os();
+        let mut original = |operand: &String| match operand.contains(char::REPLACEMENT_CHARACTER) {
+            true => originals.find(|word| word.to_string_lossy() == **operand),
+            false => None,
+        };
+        let bytes =
+            |operand| original(operand).map_or_else(|| operand.clone().into_bytes(), OsString::into_vec);
+        self.operands.iter().map(bytes).collect()
+    }
+
+    /// Returns the value of the environment variable `name`, unless it is empty.
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.environment.iter().find(|(known, _)| known == name)?;
+        Some(value.as_str()).filter(|value| !value.is_empty())
     }
 
     /// Returns the last value that the command line gives the flag `name`.
@@ -201,15 +228,15 @@ impl Arguments {
 
     /// Returns the value of a flag that is an unsigned integer, in any base that Go reads.
     pub(super) fn number(&self, name: &str) -> Result<Option<u64>, CommandError> {
-        self.typed(name, go_value::parse_uint)
+        self.typed(name, quantity::unsigned)
     }
 
     pub(super) fn is_set(&self, name: &str) -> Result<bool, CommandError> {
-        self.required(name, go_value::parse_bool)
+        self.required(name, quantity::boolean)
     }
 
     pub(super) fn duration(&self, name: &str) -> Result<Duration, CommandError> {
-        Ok(self.required(name, go_value::parse_duration)?.length())
+        Ok(self.required(name, quantity::duration)?.length())
     }
 
     /// Returns the value of a flag that must be one of `words`.
@@ -263,9 +290,32 @@ impl Arguments {
     }
 }
 
+/// A type that [`plain`] parses.
+pub(super) trait Plain: FromStr<Err: Display> {
+    /// What an error says that a valid value is.
+    const EXPECTED: &str = "a whole number, such as 3";
+}
+
+impl Plain for i64 {}
+impl Plain for u32 {}
+impl Plain for u64 {}
+impl Plain for usize {}
+
+impl Plain for u16 {
+    const EXPECTED: &str = "a port, such as 2379";
+}
+
+impl Plain for IpAddr {
+    const EXPECTED: &str = "an IP address, such as 127.0.0.1";
+}
+
+impl Plain for PathBuf {
+    const EXPECTED: &str = "a path";
+}
+
 /// Parses a value as Rust does, for [`Arguments::typed`].
-pub(super) fn plain<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|error: T::Err| error.to_string())
+pub(super) fn plain<T: Plain>(text: &str) -> Result<T, String> {
+    (text.parse()).map_err(|error| format!("{error}; expected {}", T::EXPECTED))
 }
 
 fn invalid(name: &str, text: &str, cause: &str) -> CommandError {

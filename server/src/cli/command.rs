@@ -5,6 +5,7 @@ use std::io::Write;
 use super::arguments::Arguments;
 use super::flag::Flag;
 use super::output::CommandError;
+use crate::config::flags::parse::Arity;
 
 /// Width of the help, in characters.
 const COLUMNS: usize = 110;
@@ -15,7 +16,7 @@ pub(super) struct Command {
     pub name: &'static str,
     /// What follows the name in the usage line.
     pub synopsis: &'static str,
-    /// One line for the list of commands.
+    /// One line for the list of commands, which leaves out a command without one.
     pub summary: &'static str,
     /// The paragraphs of its help, one per line.
     pub about: &'static str,
@@ -32,6 +33,8 @@ pub(super) enum Takes {
     Operands(&'static [&'static str]),
     /// At most one operand, by the name that messages use.
     OptionalOperand(&'static str),
+    /// At least and at most this many operands, which the text describes for messages.
+    Between(usize, usize, &'static str),
     /// Any words after `--`.
     WordsAfterDashes,
     /// Any words, which it reads itself.
@@ -75,10 +78,13 @@ impl Command {
         flags
     }
 
-    /// Returns its flags and those of all commands below it.
+    /// Returns its flags and those of all commands below it. Those that take a value come first, so before the name of a
+    /// command, `--prefix` is that of `status` and not that of `get`.
     pub(super) fn flags_of_tree(&self) -> Vec<Flag> {
         let below = self.subcommands().iter().flat_map(Self::flags_of_tree);
-        below.chain(self.flags()).collect()
+        let mut flags: Vec<_> = below.chain(self.flags()).collect();
+        flags.sort_by_key(|flag| flag.arity == Arity::Boolean);
+        flags
     }
 
     /// Parses the `words` that follow its name. Returns `None` if they ask for help.
@@ -89,7 +95,7 @@ impl Command {
     ) -> Result<Option<Arguments>, CommandError> {
         let (parsed, passed_on, names): (_, _, &[&str]) = match self.takes {
             Takes::Operands(names) => (words, &[][..], names),
-            Takes::Subcommand(_) | Takes::OptionalOperand(_) => (words, &[], &[]),
+            Takes::Subcommand(_) | Takes::OptionalOperand(_) | Takes::Between(..) => (words, &[], &[]),
             Takes::Words
                 if words
                     .iter()
@@ -110,6 +116,10 @@ impl Command {
             if arguments.operands.len() > 1 {
                 return Err(CommandError::Syntax(format!("it takes at most one {name}")));
             }
+        } else if let Takes::Between(least, most, what) = self.takes {
+            if !(least..=most).contains(&arguments.operands.len()) {
+                return Err(CommandError::Syntax(format!("it requires {what}")));
+            }
         } else if arguments.operands.len() != names.len() {
             // A surplus word is not quoted, because it may be a password.
             return Err(CommandError::Syntax(match names {
@@ -121,6 +131,13 @@ impl Command {
         Ok(Some(arguments))
     }
 
+    /// Returns the table of its subcommands, or nothing if it has none.
+    pub(super) fn list_of_commands(&self) -> String {
+        let listed = (self.subcommands().iter()).filter(|command| !command.summary.is_empty());
+        let row = |command: &Self| (command.word().to_owned(), command.summary);
+        table("Commands", listed.map(row).collect())
+    }
+
     /// Returns the output of `--help`.
     pub(super) fn help(&self) -> String {
         let usage = ["Usage: kelson", self.name, self.synopsis].join(" ");
@@ -128,13 +145,7 @@ impl Command {
         for paragraph in self.about.lines() {
             text += &wrap(" ", paragraph);
         }
-        let commands = self.subcommands().iter();
-        text += &table(
-            "Commands",
-            commands
-                .map(|command| (command.word().to_owned(), command.summary))
-                .collect(),
-        );
+        text += &self.list_of_commands();
         let mut flags = self.flags();
         flags.retain(|flag| !flag.help.is_empty());
         let row = |flag: &Flag| {

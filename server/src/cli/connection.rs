@@ -1,5 +1,7 @@
 //! etcdctl's flags for reaching a cluster, and [`Blocking`], with which a subcommand calls it.
 
+use std::error::Error;
+use std::io;
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -15,12 +17,16 @@ use crate::api::client::{Access, Client, Dialer, Reply, cause, within};
 use crate::base::runtime::Runtime;
 use crate::base::secret;
 use crate::config::flags::go_value::parse_duration;
+use crate::config::flags::quantity::expected;
 use crate::config::tls::{KeyPairFiles, TlsSettings};
 use crate::config::urls::Url;
 use crate::member::server::discovery::srv;
 
 /// Shortest interval of pings, as in gRPC's Go client. etcd closes a connection that pings more often than every 5 s.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+
+/// Time limit of the handshake that finds out whether an endpoint speaks TLS.
+const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The flags that every command of etcdctl takes.
 #[rustfmt::skip]
@@ -94,7 +100,10 @@ fn endpoints(arguments: &Arguments, tls: &mut TlsSettings) -> Result<Vec<Url>, C
     // A variable that is left over must not lead a command with endpoints to another cluster.
     if domain.is_empty() || (has_endpoints && !arguments.is_given("discovery-srv")) {
         let is_secure = tls.is_set_for_dialing() || !arguments.is_set("insecure-transport")?;
-        return arguments.list("endpoints", |endpoint| Url::of_endpoint(endpoint, is_secure));
+        return arguments.list("endpoints", |endpoint| {
+            Url::of_endpoint(endpoint, is_secure)
+                .map_err(expected("an endpoint such as https://10.0.0.1:2379"))
+        });
     }
     let suffix = match arguments.text("discovery-srv-name") {
         None | Some("") => String::new(),
@@ -112,6 +121,48 @@ fn endpoints(arguments: &Arguments, tls: &mut TlsSettings) -> Result<Vec<Url>, C
         return Err(failures.join("; ").into());
     }
     Ok(urls)
+}
+
+/// Whether [`access`] reads a password from standard input.
+pub(super) fn reads_password(arguments: &Arguments) -> bool {
+    arguments.supplied("password").is_none()
+        && arguments.supplied("user").is_some_and(|user| !user.contains(':'))
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}
+
+/// Whether a call has failed with `error` because nothing listens at its endpoint.
+pub(super) fn is_refused(error: &(dyn Error + 'static)) -> bool {
+    let mut kinds = causes(error).filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
+    kinds.any(|kind| [io::ErrorKind::ConnectionRefused, io::ErrorKind::NotFound].contains(&kind))
+}
+
+/// Returns the real cause of `error` if that is the scheme of `url`. The libraries report only that they could not parse the
+/// other protocol, so this tries a handshake with an endpoint that has broken off a connection without TLS. It sends no request.
+pub(super) async fn scheme_mistake(url: &Url, error: &(dyn Error + Send + Sync + 'static)) -> Option<String> {
+    let with_scheme = |tcp, unix| format!("{}://{}", if url.is_tcp() { tcp } else { unix }, url.authority());
+    if url.is_tls() {
+        let is_plain = causes(error).any(|cause| cause.to_string().contains("InvalidContentType"));
+        return is_plain.then(|| {
+            format!(
+                "the endpoint does not speak TLS; write it as {}",
+                with_scheme("http", "unix")
+            )
+        });
+    }
+    let is_broken = causes(error).any(|cause| cause.is::<hyper::Error>() || cause.is::<h2::Error>());
+    if !is_broken {
+        return None;
+    }
+    let secure = Url::parse(&with_scheme("https", "unixs")).ok()?;
+    let mut access = Access::default();
+    (access.tls.self_signed, access.dial_timeout) = (true, Some(TLS_PROBE_TIMEOUT));
+    let handshake = Dialer::for_grpc(&access).ok()?.dial(secure.clone()).await;
+    handshake.is_ok().then(|| {
+        format!("the endpoint requires TLS; write it as {secure}, and give --cacert, --cert and --key as it needs them")
+    })
 }
 
 fn credentials(user: &str, password: Option<&str>) -> Result<(String, String), String> {
@@ -145,7 +196,10 @@ impl Blocking {
             match client.log_in().and_then(|()| client.check_leader()) {
                 Ok(()) if client.has_leader => return Ok(client),
                 Ok(()) => leaderless = leaderless.or(Some(client)),
-                Err(status) => failures.push(client.failure(&status)),
+                Err(status) => failures.push(match client.runtime.block_on(scheme_mistake(url, &status)) {
+                    Some(mistake) => format!("{url}: {mistake}"),
+                    None => client.failure(&status),
+                }),
             }
         }
         leaderless.ok_or_else(|| failures.join("; "))

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use super::EXIT_SYNTAX;
+use super::command::Command;
 use super::output::{print, say};
 use crate::base::descriptors;
 use crate::base::runtime::Runtime;
@@ -13,12 +14,14 @@ use crate::data::owner::follow_member;
 use crate::logging::{self, FATAL};
 use crate::member::server;
 
-pub(super) fn run(arguments: &[String], environment: &[(String, String)]) -> ExitCode {
+/// `program` has the commands that `--help` lists.
+pub(super) fn run(arguments: &[String], environment: &[(String, String)], program: &Command) -> ExitCode {
     if arguments.first().is_some_and(|first| first == "-V") {
         return end(Ending::Version);
     }
     match Settings::load(arguments, environment, config::default_route_address) {
         Ok((settings, notes)) => serve(settings, &notes),
+        Err(Ending::Help) => printed(&usage::with_commands(&program.list_of_commands())),
         Err(ending) => end(ending),
     }
 }
@@ -49,9 +52,12 @@ fn serve(settings: Settings, notes: &[Note]) -> ExitCode {
     }
 }
 
+fn printed(text: &str) -> ExitCode {
+    print(text).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
 /// Ends without a member.
 fn end(ending: Ending) -> ExitCode {
-    let printed = |text: &str| print(text).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     match ending {
         Ending::Version => printed(&usage::version()),
         Ending::Help => printed(&usage::usage()),

@@ -13,7 +13,7 @@ use super::output::{CommandError, say};
 use super::progress;
 use super::snapshot::input::{self, Input};
 use crate::base::encryption::KEY_FLAGS;
-use crate::config::flags::go_value::parse_int;
+use crate::config::flags::quantity;
 use crate::data::data_dir::Identity;
 use crate::data::owner::follow_member;
 use crate::import::leave::{Leave, Left, Loss, Options, Outcome};
@@ -50,7 +50,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         return Err(CommandError::syntax("--undo takes no file"));
     }
     let options = Options {
-        quota_bytes: match arguments.required("quota-backend-bytes", parse_int)? {
+        quota_bytes: match arguments.required("quota-backend-bytes", quantity::signed_size)? {
             0 => Some(QUOTA_BYTES_DEFAULT),
             bytes => u64::try_from(bytes).ok(),
         },

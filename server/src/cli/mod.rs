@@ -7,17 +7,20 @@ mod archive;
 mod arguments;
 mod check_adoption;
 mod command;
+mod completion;
 mod connection;
 mod daemon;
 mod dev;
 mod doctor;
 mod flag;
+mod keys;
 mod leave;
 mod offline;
 mod output;
 mod progress;
 mod prompt;
 pub(crate) mod released;
+mod setup;
 mod shadow;
 mod shrink;
 mod snapshot;
@@ -40,9 +43,15 @@ const EXIT_SYNTAX: u8 = 2;
 
 static KELSON: Command = Command {
     synopsis: "[COMMAND] [flags]",
-    about: "Without a command, start a member. `kelson help flags` lists its flags, which are etcd's.",
+    about: "Without a command, start a member. For more, see `kelson help flags` and `kelson help COMMAND`.",
     takes: Takes::Subcommand(&[
         dev::COMMAND,
+        keys::get::COMMAND,
+        keys::write::PUT,
+        keys::write::DELETE,
+        keys::watch::COMMAND,
+        setup::init::COMMAND,
+        setup::certs::GROUP,
         status::COMMAND,
         doctor::COMMAND,
         shrink::COMMAND,
@@ -54,10 +63,29 @@ static KELSON: Command = Command {
         offline::wal_dump::COMMAND,
         offline::db_hash::COMMAND,
         offline::reset_root::COMMAND,
+        COMPLETION,
         VERSION,
         HELP,
     ]),
     ..Command::GROUP
+};
+
+const COMPLETION: Command = Command {
+    name: "completion",
+    synopsis: "bash | zsh | fish",
+    summary: "Print the completion script for bash, zsh or fish.",
+    about: "Print a script that completes commands and flags. To load it, put one of these into the shell's startup file:\n\
+            bash, or zsh after compinit: source <(kelson completion SHELL)\n\
+            fish: kelson completion fish | source",
+    takes: Takes::Operands(&["shell"]),
+    flags: &[],
+    run: |arguments, _| match completion::script(&KELSON, &arguments.operands[0]) {
+        Some(script) => Ok(print(&script)?),
+        None => Err(CommandError::Syntax(format!(
+            "expected one of {}",
+            completion::SHELLS.join(", ")
+        ))),
+    },
 };
 
 const VERSION: Command = Command {
@@ -73,8 +101,8 @@ const VERSION: Command = Command {
 const HELP: Command = Command {
     name: "help",
     synopsis: "[COMMAND | flags]",
-    summary: "Show the help of a command.",
-    about: "List the commands, or show the help of one. `kelson help flags` is `kelson --help`.",
+    summary: "",
+    about: "List the commands, or show the help of one. `kelson help flags` lists the flags of a member.",
     takes: Takes::Words,
     flags: &[],
     run: |arguments, _| match &arguments.operands[..] {
@@ -83,9 +111,9 @@ const HELP: Command = Command {
     },
 };
 
-/// The commands of etcdctl that a new user tries here first.
-const ETCDCTL_COMMANDS: &str =
-    "alarm auth compaction defrag del endpoint get lease member put role txn user watch";
+/// The commands of etcdctl that this program lacks.
+const ETCDCTL_COMMANDS: &str = "alarm auth check compact compaction defrag downgrade elect endpoint lease lock \
+                                make-mirror member move-leader role txn user";
 
 /// Runs the `kelson` program with this process's arguments and environment.
 pub fn main() -> ExitCode {
@@ -100,7 +128,7 @@ pub fn main() -> ExitCode {
     };
     let code = match names_a_command(words) {
         true => run(words, &environment()),
-        false => daemon::run(words, &environment()),
+        false => daemon::run(words, &environment(), &KELSON),
     };
     crate::logging::flush();
     code
@@ -148,9 +176,13 @@ fn find(words: &[String]) -> Result<(&'static Command, Vec<String>), (&'static C
 }
 
 fn unknown(group: &Command, word: &str) -> CommandError {
+    if group.name.is_empty() && is_etcdctls(word) {
+        return CommandError::Syntax(format!(
+            "`etcdctl {word}` does that, and works with Kelson; for keys there are get, put, del and watch"
+        ));
+    }
     let names: Vec<_> = group.subcommands().iter().map(Command::word).collect();
     let suggestion = match suggest::closest(word, &names) {
-        _ if group.name.is_empty() && is_etcdctls(word) => format!(" (did you mean etcdctl {word}?)"),
         Some(name) => format!(" (did you mean {name}?)"),
         None => String::new(),
     };

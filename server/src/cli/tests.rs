@@ -41,11 +41,14 @@ fn the_list_of_commands_fits_a_screen() {
     );
 }
 
-/// A flag before the command is skipped without knowing the command.
+/// A flag before the command is skipped without knowing the command. The exception is `--prefix`, which etcdctl takes
+/// only after the command.
 #[test]
 fn a_flag_takes_a_value_in_all_commands_or_in_none() {
     let flags = KELSON.flags_of_tree();
-    for flag in &flags {
+    assert_eq!(parse("--prefix /a status", &[]).1.text("prefix"), Some("/a"));
+    assert_eq!(parse("get --prefix /a", &[]).1.operands, ["/a"]);
+    for flag in flags.iter().filter(|flag| flag.name != "prefix") {
         let of_server = crate::config::flags::find(flag.name).map(|flag| flag.arity());
         let arities = flags
             .iter()

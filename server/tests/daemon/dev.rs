@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use kelson_launcher::http::get;
-use kelson_launcher::{PATIENCE, Page, skip};
+use kelson_launcher::{PATIENCE, Page, outcome};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -67,6 +67,20 @@ async fn three_members_serve_until_ctrl_c() {
     write(&endpoints[0], "replicated").await;
     for endpoint in &endpoints {
         assert_eq!(read(endpoint).await.as_deref(), Some("replicated"));
+    }
+    assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
+}
+
+#[tokio::test]
+async fn no_advice_is_about_a_flag_that_the_user_has_not_set() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (child, _, endpoints) = start(1, temporary.path()).await;
+    for command in ["status", "doctor"] {
+        let printed = run(&[command, "--endpoints", &endpoints[0]], &[]).await.stdout;
+        assert!(
+            printed.contains("member-0") && !printed.contains("no-fsync"),
+            "{printed}"
+        );
     }
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
@@ -158,14 +172,7 @@ async fn a_port_in_use_is_named() {
 #[tokio::test]
 async fn the_first_screen_of_the_readme_works() {
     let readme = include_str!("../../../README.md");
-    let [commands, responses] = ["sh", "json"].map(|language| Page::new(readme, language));
-    if std::process::Command::new("curl")
-        .arg("--version")
-        .output()
-        .is_err()
-    {
-        return skip("curl");
-    }
+    let [commands, outputs] = ["sh", "text"].map(|language| Page::new(readme, language));
     let run = commands.block("Run, install and test 1");
     let (cargo, arguments) = run.split_once(" -- ").unwrap();
     assert!(cargo.contains(concat!("-p ", env!("CARGO_PKG_NAME"))), "{cargo}");
@@ -174,30 +181,19 @@ async fn the_first_screen_of_the_readme_works() {
     let arguments: Vec<_> = arguments.split_whitespace().map(str::to_owned).collect();
     let temporary = tempfile::tempdir().unwrap();
     let (child, _, endpoints) = start_with(&arguments, temporary.path()).await;
+    // The first block has built the binary at that path, so there is no second build.
+    assert!(cargo.contains("--profile quick"), "{cargo}");
     let script = commands
         .block("Run, install and test 2")
-        .replace("http://127.0.0.1:2379/", &format!("{}/", endpoints[0]))
-        .replace("http://127.0.0.1:2380/", &format!("{}/", endpoints[1]));
-    let mut shell = Command::new("sh");
-    let output = shell
-        .args(["-ec", &script])
-        .env("no_proxy", "*")
-        .output()
-        .await
-        .unwrap();
-    let without_ids = |lines: &str| -> Vec<serde_json::Value> {
-        let response = |line| {
-            let mut response: serde_json::Value = serde_json::from_str(line).unwrap();
-            response["header"] = response["header"]["revision"].take();
-            response
-        };
-        lines.lines().map(response).collect()
-    };
-    let printed = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(
-        without_ids(&printed),
-        without_ids(responses.block("Run, install and test 1"))
+        .replace("target/quick/kelson", crate::KELSON)
+        .replace("127.0.0.1:2380", &endpoints[1]);
+    let mut shell = kelson_launcher::command("sh");
+    let printed = outcome(
+        shell
+            .args(["-ec", &script])
+            .env("ETCDCTL_ENDPOINTS", &endpoints[0]),
     );
+    assert_eq!(printed.unwrap(), outputs.block("Run, install and test 1"));
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
 

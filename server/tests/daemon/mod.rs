@@ -6,6 +6,7 @@ mod chains;
 mod cold_reads;
 mod command_line;
 mod common_names;
+mod completion;
 mod config_file;
 #[cfg(target_os = "linux")]
 mod descriptors;
@@ -13,6 +14,7 @@ mod dev;
 mod discovery;
 mod embedded;
 mod gateway;
+mod keys;
 mod kubeadm;
 mod life;
 #[cfg(target_os = "linux")]
@@ -26,6 +28,7 @@ mod refusals;
 mod secrets;
 mod secure;
 mod self_add;
+mod setup;
 mod sockets;
 #[cfg(target_os = "linux")]
 mod stalled_log;

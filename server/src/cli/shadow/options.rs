@@ -8,7 +8,7 @@ use crate::cli::arguments::{Arguments, plain};
 use crate::cli::connection;
 use crate::cli::flag::Flag;
 use crate::cli::output::CommandError;
-use crate::config::flags::go_value::parse_duration;
+use crate::config::flags::quantity;
 use crate::config::urls::Url;
 
 #[rustfmt::skip]
@@ -45,7 +45,7 @@ impl Options {
                 _ => Err("only http URLs are served".to_owned()),
             })?,
             scan_interval: arguments.required("scan-interval", |text| {
-                match parse_duration(text)?.length() {
+                match quantity::duration(text)?.length() {
                     length if length >= Duration::from_secs(1) => Ok(length),
                     _ => Err("it must be at least 1s".to_owned()),
                 }

@@ -15,6 +15,7 @@ use crate::cli::arguments::Arguments;
 use crate::cli::flag::{Flag, IDENTITY};
 use crate::cli::output::{CommandError, say};
 use crate::cli::progress;
+use crate::config::flags::quantity;
 
 /// The flags that say how to read the snapshot.
 #[rustfmt::skip]
@@ -46,7 +47,7 @@ impl Input {
         let unpacker = Unpacker {
             name,
             scratch,
-            bytes_max: arguments.number("max-unpacked-bytes")?,
+            bytes_max: arguments.typed("max-unpacked-bytes", quantity::size)?,
             identities: arguments.identities()?,
         };
         if !is_stdin && path.is_dir() {

@@ -10,6 +10,7 @@ use kelson_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 
 use crate::api::client::{Access, Dialer};
+use crate::cli::connection::scheme_mistake;
 use crate::config::urls::Url;
 use crate::frontend::http::wait::Wait;
 use crate::frontend::status_page::report::{Failure, Login, Report, Session};
@@ -63,14 +64,17 @@ impl Reports {
         let limit = self.dialer.access.timeout;
         let fetched = tokio::time::timeout(limit, self.fetch(url, prefix)).await;
         let fetched = fetched.map_err(|_| NoReport::Failed(format!("no response within {limit:?}")))?;
-        fetched.map_err(|error| {
-            let error = match error.downcast() {
-                Ok(waits) => return *waits,
-                Err(error) => error,
-            };
-            let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
-            NoReport::Failed(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
-        })
+        let error = match fetched.map_err(|error| error.downcast()) {
+            Ok(report) => return Ok(report),
+            Err(Ok(waits)) => return Err(*waits),
+            Err(Err(error)) => error,
+        };
+        Err(NoReport::Failed(
+            scheme_mistake(url, &*error).await.unwrap_or_else(|| {
+                let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
+                causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+            }),
+        ))
     }
 
     async fn fetch(&self, url: &Url, prefix: &str) -> Result<Bytes, AnyError> {

@@ -5,21 +5,36 @@ use std::fmt::Write;
 use crate::base::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
 use crate::config::flags::{self, Support};
 
-/// The part of `--help` before the flags.
+/// The beginning of `--help`.
 const HEAD: &str = "Usage:
 
   kelson [flags]
     Start a member.
 
+  kelson COMMAND [flags]
+    Run a command.
+
   kelson help [COMMAND]
     List the commands, or show the help of one.
-
-Every flag below can be set as an environment variable: ETCD_ and its name in upper case, with _ for -.
 ";
 
-/// What `--help` prints: the served flags. Tolerated ones are in the compatibility notes.
+const ABOUT_VARIABLES: &str = "\nEvery flag below can be set as an environment variable: ETCD_ and its name in upper case, with _ for -.\n";
+
+/// The end of `--help`, which is all that a terminal still shows.
+const TAIL: &str = "\nThese are the flags of a member. `kelson help` lists the commands, such as dev, get, put, init and doctor.\n";
+
+/// What `kelson help flags` prints: the served flags. Tolerated ones are in the compatibility notes.
 pub fn usage() -> String {
-    let mut text = String::from(HEAD);
+    [HEAD, &list_of_flags()].concat()
+}
+
+/// What `--help` prints: the table `commands`, and then the flags of [`usage`].
+pub(crate) fn with_commands(commands: &str) -> String {
+    [HEAD, commands, &list_of_flags(), TAIL].concat()
+}
+
+fn list_of_flags() -> String {
+    let mut text = String::from(ABOUT_VARIABLES);
     for (group, flags) in flags::TABLE {
         let mut heading = Some(group);
         for flag in flags.iter().filter(|flag| !flag.usage.is_empty()) {

@@ -1,0 +1,244 @@
+//! `kelson init`: writes the keys, certificates, settings and scripts of a new cluster, or adds an archive to those of an existing one.
+
+use std::io::Write;
+
+use age::secrecy::ExposeSecret;
+use age::x25519::Identity;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::authority::{Authority, CLIENT_CA, PEER_CA, random};
+use super::directory::{Directory, MEMBER_SETTINGS};
+use super::environment::{self, quoted, shell_word};
+use super::names::Member;
+use crate::base::key_text::printable;
+use crate::cli::arguments::Arguments;
+use crate::cli::command::{Command, Takes};
+use crate::cli::flag::Flag;
+use crate::cli::output::CommandError;
+use crate::config::archive::Location;
+
+/// The variables for a bucket that are copied from the environment. The last two are the credentials.
+const BUCKET_VARIABLES: [&str; 4] = [
+    "AWS_ENDPOINT_URL",
+    "AWS_REGION",
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+];
+
+const ARCHIVE_KEY: &str = "archive.key";
+
+#[rustfmt::skip]
+pub(in crate::cli) const COMMAND: Command = Command {
+    name: "init",
+    synopsis: "DIR NAME=ADDRESS... [flags]",
+    summary: "Write the keys, certificates and settings of a secured cluster.",
+    about: "Write into the new directory DIR all that a cluster with mutual TLS and encryption at rest needs, and print the next \
+            steps. It contacts nothing. An ADDRESS is an IP address or a host name. For example:\n\
+            kelson init my-cluster m1=10.0.0.1 m2=10.0.0.2 m3=db3.example.com\n\
+            With --archive-url and no members, add the archive to the cluster in DIR.",
+    takes: Takes::Between(1, usize::MAX, "a directory, and NAME=ADDRESS for each member"),
+    flags: &[&[
+        Flag::value("archive-url", "", "Continuous backup to s3://BUCKET/PATH or file:///PATH. For a bucket, AWS_ENDPOINT_URL, AWS_REGION, \
+                                        AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are copied from the environment."),
+    ]],
+    run,
+};
+
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let name = &arguments.operands[0];
+    if name.is_empty() || (Member::parse(name).is_ok() && !arguments.file().exists()) {
+        return Err(CommandError::syntax(
+            "the directory comes first, as in: kelson init my-cluster m1=10.0.0.1",
+        ));
+    }
+    let members = members(&arguments.operands[1..]).map_err(CommandError::Syntax)?;
+    let archive = Archive::of(arguments).map_err(CommandError::Syntax)?;
+    let (shown, word) = (printable(name), printable(&shell_word(name)));
+    let notes = archive.as_ref().map(|it| it.note.clone()).unwrap_or_default();
+    match (&members[..], archive) {
+        ([], None) => Err(CommandError::syntax(
+            "it requires NAME=ADDRESS for each member, such as m1=10.0.0.1",
+        )),
+        ([], Some(archive)) => {
+            add_archive(Directory::open(&arguments.file())?, archive)?;
+            Ok(write!(
+                output,
+                "Added the archive to the settings in {shown}. Without {ARCHIVE_KEY} no backup can be restored, so keep a copy \
+                 of it in a safe place.\n{notes}\nNext, in that directory, run these commands, and then restart the members one at a time:\n\n  \
+                 . ./cluster.env\n  ./push\n"
+            )?)
+        }
+        (members, archive) => {
+            create(Directory::empty(&arguments.file())?, members, archive)?;
+            let names = Vec::from_iter(members.iter().map(|member| member.name.as_str())).join(", ");
+            Ok(write!(
+                output,
+                "Wrote the keys, certificates and settings of {names} to {shown}.\n\
+                 Keep a copy of that directory in a safe place, because its keys cannot be made again.\n{notes}\n\
+                 Next, install Kelson and its service on each machine, as in docs/production.md. Then run:\n\n  \
+                 cd {word}\n  . ./cluster.env\n  ./start\n  kelson doctor\n"
+            )?)
+        }
+    }
+}
+
+fn members(operands: &[String]) -> Result<Vec<Member>, String> {
+    let mut members = Vec::<Member>::new();
+    for operand in operands {
+        let member = Member::parse(operand)?;
+        members.iter().try_for_each(|other| member.check_beside(other))?;
+        members.push(member);
+    }
+    Ok(members)
+}
+
+fn create(mut directory: Directory, members: &[Member], archive: Option<Archive>) -> Result<(), String> {
+    let (peer_ca, peer_bundle) = Authority::create(&mut directory, PEER_CA)?;
+    let (client_ca, client_bundle) = Authority::create(&mut directory, CLIENT_CA)?;
+    client_ca.issue_client(&mut directory, "root")?;
+    let data_key = STANDARD.encode(random::<32>()?) + "\n";
+    directory.create("data.keys", data_key.as_str());
+    let (mut variables, mut archive_settings) = (environment::of_cluster(members), Vec::new());
+    if let Some(archive) = archive {
+        variables += &archive.exports();
+        archive_settings = archive.settings(create_archive_key(&mut directory));
+    }
+    directory.create("cluster.env", variables);
+    directory.create_script("push", include_str!("push.sh"));
+    directory.create_script("start", include_str!("start.sh"));
+    let token = format!("{:032x}", u128::from_be_bytes(random()?));
+    for member in members {
+        peer_ca.issue_peer(&mut directory, member)?;
+        client_ca.issue_server(&mut directory, member)?;
+        let settings = environment::with(
+            environment::of_founder(member, members, &token),
+            &archive_settings,
+        );
+        for (file, contents) in [
+            ("peer-ca.crt", &peer_bundle),
+            ("client-ca.crt", &client_bundle),
+            ("data.keys", &data_key),
+            (MEMBER_SETTINGS, &settings),
+        ] {
+            directory.create(&format!("{}/{file}", member.name), contents.as_str());
+        }
+    }
+    directory.commit()
+}
+
+fn add_archive(mut directory: Directory, archive: Archive) -> Result<(), String> {
+    let recipient = match directory.has(ARCHIVE_KEY) {
+        true => read_archive_key(&directory)?,
+        false => create_archive_key(&mut directory),
+    };
+    let variables = format!(
+        "{}\n{}",
+        directory.read_text("cluster.env")?.trim_end(),
+        archive.exports()
+    );
+    directory.replace("cluster.env", variables);
+    let settings = archive.settings(recipient);
+    for member in directory.members()? {
+        let path = format!("{member}/{MEMBER_SETTINGS}");
+        let text = directory.read_text(&path)?;
+        for name in ["ETCD_ARCHIVE_URL", "ETCD_ARCHIVE_RECIPIENT"] {
+            if environment::value(&text, name).is_some() {
+                return Err(format!(
+                    "{} already sets {name}; edit it there",
+                    directory.show(&path)
+                ));
+            }
+        }
+        directory.replace(&path, environment::with(text, &settings));
+    }
+    directory.commit()
+}
+
+/// Plans the archive's private key in the format of `age-keygen`, and returns its public key.
+fn create_archive_key(directory: &mut Directory) -> String {
+    #[expect(
+        deprecated,
+        reason = "every release of the age program reads X25519 keys, and `age-keygen` writes them by default"
+    )]
+    let key = Identity::generate();
+    let recipient = key.to_public().to_string();
+    let text = format!("# public key: {recipient}\n{}\n", key.to_string().expose_secret());
+    directory.create(ARCHIVE_KEY, text);
+    recipient
+}
+
+/// Returns the public key of the archive's existing key.
+fn read_archive_key(directory: &Directory) -> Result<String, String> {
+    let text = directory.read_text(ARCHIVE_KEY)?;
+    let key = text.lines().find_map(|line| line.trim().parse::<Identity>().ok());
+    let key = key.ok_or_else(|| format!("{} holds no private key of age", directory.show(ARCHIVE_KEY)))?;
+    Ok(key.to_public().to_string())
+}
+
+/// `--archive-url`, and the variables for its bucket. The values are quoted. It has no `Debug`, because it holds credentials.
+struct Archive {
+    url: String,
+    variables: Vec<(&'static str, String)>,
+    /// Lines that tell the user what the members get, or still need.
+    note: String,
+}
+
+impl Archive {
+    fn of(arguments: &Arguments) -> Result<Option<Self>, String> {
+        // An empty value is an error, because it comes from a variable that is not set.
+        let Some(url) = arguments.given("archive-url") else {
+            return Ok(None);
+        };
+        let location = Location::parse(url).map_err(|cause| format!("invalid --archive-url: {cause}"))?;
+        let mut variables = Vec::new();
+        let note = if let Location::S3 { .. } = location {
+            // Temporary credentials would expire, and would not work without their token.
+            let count = if arguments.variable("AWS_SESSION_TOKEN").is_some() {
+                2
+            } else {
+                4
+            };
+            for name in &BUCKET_VARIABLES[..count] {
+                if let Some(value) = arguments.variable(name) {
+                    variables.push((*name, quoted(name, value)?));
+                }
+            }
+            bucket_note(&Vec::from_iter(variables.iter().map(|(name, _)| *name)))
+        } else {
+            "All members must share the archive's directory, and their service needs it in ReadWritePaths=.\n"
+                .to_owned()
+        };
+        let url = quoted("--archive-url", url)?;
+        Ok(Some(Self { url, variables, note }))
+    }
+
+    /// Returns its lines of `cluster.env`.
+    fn exports(&self) -> String {
+        let lines = self
+            .variables
+            .iter()
+            .map(|(name, value)| format!("export {name}={value}\n"));
+        format!("export ARCHIVE={}\n{}", self.url, lines.collect::<String>())
+    }
+
+    /// Returns its settings of `kelson.env`.
+    fn settings(self, recipient: String) -> Vec<(&'static str, String)> {
+        let own = [
+            ("ETCD_ARCHIVE_URL", self.url),
+            ("ETCD_ARCHIVE_RECIPIENT", recipient),
+        ];
+        own.into_iter().chain(self.variables).collect()
+    }
+}
+
+fn bucket_note(copied: &[&str]) -> String {
+    let mut note = String::new();
+    if !copied.is_empty() {
+        note += &format!("The members get {} from this environment.\n", copied.join(", "));
+    }
+    if !copied.ends_with(&BUCKET_VARIABLES[2..]) {
+        note += "The environment has no lasting credentials for the bucket. Unless the machines have a role, add them to each kelson.env.\n";
+    }
+    note
+}

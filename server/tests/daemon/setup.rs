@@ -1,0 +1,282 @@
+//! `kelson init` and `kelson certs`: the files that they write, and those that they must leave alone.
+//! `server/tests/manual/procedures.py` runs clusters on those files.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use kelson_launcher::{command, outcome, skip};
+use tempfile::TempDir;
+
+use crate::KELSON;
+
+/// The files of one member, and those beside them, as the manual of release 0.6.0 makes them.
+const BY_HAND: &str = r#"
+umask 077; mkdir c c/m1; cd c
+echo 'M1=10.0.0.1
+export MEMBERS="m1=$M1"
+export ETCDCTL_ENDPOINTS="https://$M1:2379"' > cluster.env
+for CA in peer-ca client-ca; do
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 3650 -subj "/CN=kelson-$CA" \
+    -addext keyUsage=critical,keyCertSign,cRLSign -keyout "$CA.key" -out "$CA.crt"
+done
+openssl rand -base64 32 > data.keys
+issue() {
+  openssl req -x509 -CA "$1.crt" -CAkey "$1.key" -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 365 \
+    -subj "/CN=$3" -addext basicConstraints=critical,CA:FALSE -addext "extendedKeyUsage=$4" \
+    ${5:+-addext "subjectAltName=$5"} -keyout "$2.key" -out "$2.crt"
+}
+cp peer-ca.crt client-ca.crt data.keys m1
+issue peer-ca m1/peer m1 serverAuth,clientAuth IP:10.0.0.1
+issue client-ca m1/server m1 serverAuth IP:10.0.0.1,IP:127.0.0.1
+issue client-ca root root clientAuth
+printf '%s\n' ETCD_NAME=m1 ETCD_INITIAL_CLUSTER=m1=https://10.0.0.1:2380 ETCD_INITIAL_CLUSTER_TOKEN=production > m1/kelson.env
+"#;
+
+/// A directory in which scripts run, with `kelson` as a command. The cluster's directory in it is `c`.
+struct Workstation(TempDir);
+
+impl Workstation {
+    fn after(script: &str) -> Self {
+        let workstation = Self(tempfile::tempdir().expect("a scratch directory"));
+        workstation.run(script);
+        workstation
+    }
+
+    fn attempt(&self, script: &str) -> Result<String, String> {
+        let mut shell = command("sh");
+        shell
+            .env_clear()
+            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        let script = format!("umask 0; kelson() {{ '{KELSON}' \"$@\"; }}\n{script}");
+        outcome(shell.args(["-ec", &script]).current_dir(self.0.path()))
+    }
+
+    fn run(&self, script: &str) -> String {
+        self.attempt(script).expect(script)
+    }
+
+    /// Returns the mode and the contents of each path. A directory's contents are empty.
+    fn files(&self) -> BTreeMap<String, (u32, String)> {
+        let read = |path: &str| {
+            let full = self.0.path().join(path);
+            let mode = full.metadata().expect("it exists").permissions().mode() & 0o777;
+            (
+                path.to_owned(),
+                (mode, fs::read_to_string(full).unwrap_or_default()),
+            )
+        };
+        self.run("find . -mindepth 1 | cut -c 3-")
+            .lines()
+            .map(read)
+            .collect()
+    }
+
+    /// Returns the paths that `script` adds or changes.
+    fn changes(&self, script: &str) -> String {
+        let before = self.files();
+        self.run(script);
+        let changed = self
+            .files()
+            .into_iter()
+            .filter(|(path, file)| before.get(path) != Some(file));
+        Vec::from_iter(changed.map(|(path, _)| path)).join(" ")
+    }
+
+    /// Checks with OpenSSL that each certificate of `member` is for `address`, and has only its own purposes.
+    fn verify(&self, member: &str, address: &str) {
+        let verify = |ca: &str, purpose: &str, rest: &str| {
+            self.attempt(&format!(
+                "cd c; openssl verify -x509_strict -CAfile {ca}-ca.crt -purpose {purpose} {rest}"
+            ))
+        };
+        for (ca, purpose, file) in [
+            ("peer", "sslserver", "peer"),
+            ("peer", "sslclient", "peer"),
+            ("client", "sslserver", "server"),
+        ] {
+            verify(ca, purpose, &format!("{address} {member}/{file}.crt")).expect(file);
+            let file = format!("c/{member}/{file}");
+            assert_eq!(
+                self.run(&format!("openssl x509 -in {file}.crt -noout -pubkey")),
+                self.run(&format!("openssl pkey -in {file}.key -pubout"))
+            );
+        }
+        verify("client", "sslclient", "root.crt").expect("root is a client");
+        verify("client", "sslclient", &format!("{member}/server.crt")).expect_err("a server is no client");
+        verify("client", "sslserver", "root.crt").expect_err("a client is no server");
+        verify("peer", "sslclient", "root.crt").expect_err("a client is no peer");
+    }
+}
+
+fn has_openssl() -> bool {
+    let version = command("openssl").arg("version").output();
+    let is_there = version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3"));
+    if !is_there {
+        skip("the openssl command of OpenSSL 3");
+    }
+    is_there
+}
+
+#[test]
+fn every_file_is_private_and_no_two_clusters_share_a_secret() {
+    let workstation =
+        Workstation::after("for DIR in c d; do kelson init $DIR m1=10.0.0.1 --archive-url s3://b/p; done");
+    let files = workstation.files();
+    assert!(
+        files.values().all(|(mode, _)| mode & 0o077 == 0),
+        "{:?}",
+        files.keys()
+    );
+    let secrets = ["peer-ca.key", "client-ca.key", "archive.key", "root.key"]
+        .map(|name| &files[&format!("c/{name}")].1);
+    for (path, (_, text)) in files.iter().filter(|(path, _)| path.starts_with("c/m1/")) {
+        assert!(
+            secrets
+                .iter()
+                .all(|secret| !text.contains(secret.lines().nth(1).unwrap())),
+            "{path}"
+        );
+    }
+    for name in ["data.keys", "archive.key", "peer-ca.key"] {
+        assert_ne!(files[&format!("c/{name}")], files[&format!("d/{name}")]);
+    }
+    assert_ne!(
+        workstation.run("grep TOKEN c/m1/kelson.env"),
+        workstation.run("grep TOKEN d/m1/kelson.env")
+    );
+}
+
+#[test]
+fn openssl_accepts_new_and_renewed_certificates_strictly() {
+    if !has_openssl() {
+        return;
+    }
+    let workstation = Workstation::after("kelson init c m1=fd00::1 m2=db2.example.com");
+    for _ in 0..2 {
+        workstation.verify("m1", "-verify_ip fd00::1");
+        workstation.verify("m2", "-verify_hostname db2.example.com");
+        let serial = workstation.run("openssl x509 -in c/root.crt -noout -serial");
+        assert_eq!(
+            workstation.changes("kelson certs renew c"),
+            "c/m1/peer.crt c/m1/server.crt c/m2/peer.crt c/m2/server.crt c/root.crt"
+        );
+        assert_ne!(
+            workstation.run("openssl x509 -in c/root.crt -noout -serial"),
+            serial
+        );
+    }
+    let list = workstation.run("kelson certs list c");
+    assert!(
+        list.ends_with(" days)   m2, db2.example.com, 127.0.0.1\n"),
+        "{list}"
+    );
+}
+
+#[test]
+fn the_commands_work_on_the_directory_of_release_0_6_0() {
+    if !has_openssl() {
+        return;
+    }
+    let workstation = Workstation::after(BY_HAND);
+    let list = || workstation.run("kelson certs list c | sed 's/ .*)//; s/  */ /g'");
+    let before = list();
+    assert!(
+        before.contains("m1/server.crt m1, 10.0.0.1, 127.0.0.1\n"),
+        "{before}"
+    );
+    assert_eq!(
+        workstation.changes("kelson certs renew c"),
+        "c/m1/peer.crt c/m1/server.crt c/root.crt"
+    );
+    assert_eq!(list(), before);
+    assert_eq!(
+        workstation.changes("kelson certs client c app"),
+        "c/app.crt c/app.key"
+    );
+    workstation.run("echo ETCD_WITNESS=true >> c/m1/kelson.env; kelson certs member c m2=10.0.0.2");
+    workstation.verify("m1", "-verify_ip 10.0.0.1");
+    workstation.verify("m2", "-verify_ip 10.0.0.2");
+    let printed = workstation.run(
+        "cd c; cmp data.keys m2/data.keys; . ./cluster.env; . m2/kelson.env; echo $MEMBERS $ETCDCTL_ENDPOINTS
+        echo $ETCD_NAME $ETCD_INITIAL_CLUSTER_TOKEN $ETCD_INITIAL_CLUSTER_STATE $ETCD_INITIAL_CLUSTER $ETCD_WITNESS",
+    );
+    assert_eq!(
+        printed,
+        "m1=10.0.0.1 m2=10.0.0.2 https://10.0.0.1:2379,https://10.0.0.2:2379\n\
+         m2 production existing m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380\n"
+    );
+}
+
+#[test]
+fn a_certificate_of_another_cluster_is_not_renewed() {
+    let workstation = Workstation::after("kelson init c m1=a; kelson init d m1=a; cp d/root.crt c/other.crt");
+    assert_eq!(
+        workstation.changes("kelson certs renew c"),
+        "c/m1/peer.crt c/m1/server.crt c/root.crt"
+    );
+}
+
+#[test]
+fn a_command_that_fails_changes_nothing() {
+    let workstation = Workstation::after(
+        "kelson init c m1=10.0.0.1 m2=10.0.0.2 --archive-url s3://b/p
+        cp -R c damaged; echo junk > damaged/m2/server.crt; cp -R c swapped; cp c/peer-ca.key swapped/client-ca.key",
+    );
+    let before = workstation.files();
+    for (script, words) in [
+        ("kelson init c m1=10.0.0.1", "is not empty"),
+        (
+            "kelson init c --archive-url s3://other",
+            "already sets ETCD_ARCHIVE_URL",
+        ),
+        ("kelson init m1=10.0.0.1 m2=10.0.0.2", "the directory comes first"),
+        ("kelson init new", "NAME=ADDRESS"),
+        ("kelson init new m1=a M1=b", "two members have the name"),
+        ("kelson init new m1=a m2=A", "both have the address"),
+        ("kelson init new m1=10.0.0.1 m2=fd00::2", "mix IPv4 and IPv6"),
+        ("kelson init new ../m1=a", "invalid name"),
+        ("kelson init new 'm1=$(id)'", "invalid address"),
+        (
+            "kelson init new m1=a --archive-url \"s3://b/it's\"",
+            "an apostrophe",
+        ),
+        ("kelson init new m1=a --archive-url ''", "invalid --archive-url"),
+        ("ulimit -f 0; kelson init new/below m1=a", "cannot write"),
+        ("ulimit -f 0; kelson certs renew c", "cannot write"),
+        ("kelson certs renew damaged", "holds no certificate"),
+        ("kelson certs renew swapped", "is not the key of"),
+        ("kelson certs renew .", "has no client-ca.crt"),
+        ("kelson certs client c root", "root.crt exists"),
+        ("kelson certs client c archive", "invalid name"),
+        ("kelson certs client c client-ca", "invalid name"),
+        ("kelson certs member c m1=10.0.0.9", "m1 exists"),
+        ("kelson certs member c m3=10.0.0.2", "both have the address"),
+        ("kelson certs member swapped m3=10.0.0.3", "is not the key of"),
+    ] {
+        let error = workstation.attempt(script).expect_err(script);
+        assert!(error.contains(words), "{script}: {error}");
+        assert!(workstation.files() == before, "{script}");
+    }
+}
+
+#[test]
+fn an_archive_is_added_with_the_existing_key_and_its_text_stays_text() {
+    let workstation =
+        Workstation::after("kelson init d m1=a --archive-url s3://b; kelson init c m1=a; cp d/archive.key c");
+    let changed = workstation.changes(
+        "export AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY='\"$(touch ran)\" #'; kelson init c --archive-url 's3://b/`touch ran`; a'",
+    );
+    assert_eq!(changed, "c/cluster.env c/m1/kelson.env");
+    for (file, name) in [("cluster.env", "ARCHIVE"), ("m1/kelson.env", "ETCD_ARCHIVE_URL")] {
+        let printed = workstation.run(&format!(
+            "cd c; . ./{file}; echo \"${name} $AWS_SECRET_ACCESS_KEY\""
+        ));
+        assert_eq!(printed, "s3://b/`touch ran`; a \"$(touch ran)\" #\n");
+    }
+    assert!(!workstation.0.path().join("c/ran").exists());
+    assert_eq!(
+        workstation.run("grep RECIPIENT c/m1/kelson.env"),
+        workstation.run("grep RECIPIENT d/m1/kelson.env")
+    );
+}
