@@ -13,6 +13,13 @@ use crate::commands::succeed;
 /// The file in the workspace's root with the licenses of the crates in the server. `.ci/notices` generates it.
 pub const CRATE_NOTICES: &str = "THIRD-PARTY-NOTICES";
 
+/// Each shell, and the path below `/usr/share` at which it finds the completion script on Debian.
+pub const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "bash-completion/completions/kelson"),
+    ("zsh", "zsh/vendor-completions/_kelson"),
+    ("fish", "fish/vendor_completions.d/kelson.fish"),
+];
+
 /// A server binary that runs on this machine, if need be under an emulator.
 pub struct Binary {
     pub path: PathBuf,
@@ -26,10 +33,12 @@ pub struct Binary {
     /// The version of etcd whose API it serves.
     pub etcd_version: String,
     pub architecture: Architecture,
-    /// The output of `kelson --help`.
+    /// The output of `kelson help flags`.
     pub help: String,
     /// The output of `kelson help`.
     pub commands: String,
+    /// The output of `kelson completion` for each of [`COMPLETIONS`].
+    pub completions: Vec<String>,
 }
 
 impl Binary {
@@ -63,8 +72,11 @@ impl Binary {
             commit: field("Kelson Commit: ")?,
             etcd_version: field("etcd Version: ")?,
             architecture,
-            help: output(architecture.run(&path).arg("--help"))?,
+            help: output(architecture.run(&path).args(["help", "flags"]))?,
             commands: output(architecture.run(&path).arg("help"))?,
+            completions: (COMPLETIONS.iter())
+                .map(|(shell, _)| output(architecture.run(&path).args(["completion", shell])))
+                .collect::<Result<_>>()?,
             path,
         })
     }
@@ -84,6 +96,7 @@ impl Binary {
             etcd_version: String::new(),
             help: String::new(),
             commands: String::new(),
+            completions: COMPLETIONS.map(|(shell, _)| format!("for {shell}\n")).to_vec(),
         })
     }
 

@@ -1,4 +1,4 @@
-//! Unpacks each kind of package with `tar` and `ar`, and checks for the license notices and `kelson-move`.
+//! Unpacks each kind of package with `tar` and `ar`, and checks for the license notices, `kelson-move` and the completions.
 //!
 //! `.ci/notices` checks that the notices match `Cargo.lock`.
 
@@ -39,6 +39,20 @@ fn the_debian_package_has_the_notices_and_the_script() {
     let package = deb::build(&workspace(), &Binary::stand_in("1.0.0").unwrap()).unwrap();
     let script = "ar x package; tar -xzf data.tar.gz; usr/bin/kelson-move --help";
     assert!(unpack(&package, script, "usr/share/doc/kelson").starts_with("Usage: kelson-move"));
+}
+
+#[test]
+fn the_tarball_and_the_debian_package_have_the_completions() {
+    let (binary, expected) = (Binary::stand_in("1.0.0").unwrap(), "for bash\nfor fish\nfor zsh");
+    let package = tarball(&workspace(), &binary, "kelson").unwrap();
+    let script = "tar -xzf package; cat kelson/completions/*";
+    assert_eq!(unpack(&package, script, "kelson").trim_end(), expected);
+    let package = deb::build(&workspace(), &binary).unwrap();
+    let script = "ar x package; tar -xzf data.tar.gz; cd usr/share; cat bash-completion/*/kelson fish/*/kelson.fish zsh/*/_kelson";
+    assert_eq!(
+        unpack(&package, script, "usr/share/doc/kelson").trim_end(),
+        expected
+    );
 }
 
 #[test]

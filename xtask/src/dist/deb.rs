@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::binary::{Binary, CRATE_NOTICES, notices};
+use super::binary::{Binary, COMPLETIONS, CRATE_NOTICES, notices};
 use super::manual;
 use super::tree::{Tree, gzip, read};
 
@@ -33,6 +33,9 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
         0o644,
         gzip(manual::page(binary).as_bytes())?,
     );
+    for ((_, path), script) in COMPLETIONS.iter().zip(&binary.completions) {
+        data.file(&format!("usr/share/{path}"), 0o644, script);
+    }
     data.file("usr/share/doc/kelson/copyright", 0o644, source("LICENSE")?);
     data.file(
         "usr/share/doc/kelson/changelog.gz",

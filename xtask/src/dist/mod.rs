@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 use self::architecture::Architecture;
-use self::binary::{Binary, CRATE_NOTICES, notices};
+use self::binary::{Binary, COMPLETIONS, CRATE_NOTICES, notices};
 use self::tree::{Tree, gzip, read, sha256};
 
 /// The flags of the subcommand.
@@ -158,6 +158,9 @@ fn tarball(root: &Path, binary: &Binary, name: &str) -> Result<Vec<u8>> {
     let mut tree = Tree::new(binary.modified);
     tree.file(&format!("{name}/kelson"), 0o755, &binary.contents);
     tree.file(&format!("{name}/kelson.1"), 0o644, manual::page(binary));
+    for ((shell, _), script) in COMPLETIONS.iter().zip(&binary.completions) {
+        tree.file(&format!("{name}/completions/kelson.{shell}"), 0o644, script);
+    }
     for file in [
         "LICENSE",
         CRATE_NOTICES,
