@@ -77,7 +77,8 @@ def follow_the_page(guest: Guest) -> None:
         guest.run(on_machine(address, "dpkg --install /input/kelson.deb"))
     outputs = []
     scripts = blocks("production.md")
-    del scripts["Install 1"]
+    # There is no fourth machine.
+    del scripts["Install 1"], scripts["Add a member 1"]
     for script in scripts.values():
         if script.startswith("# On each machine"):
             outputs += [guest.run(on_machine(address, script)) for address in ADDRESSES]
@@ -85,8 +86,8 @@ def follow_the_page(guest: Guest) -> None:
             # etcdctl refuses a flag whose variable is set.
             patience = "" if "--dial-timeout" in script else PATIENT
             outputs.append(guest.run(WORKSTATION + patience + script))
-    assert "Checked m1, m2, m3. Faults: 0." in outputs[-2], outputs[-2]
-    assert "/app/greeting\nhello\n" in outputs[-1], outputs[-1]
+    for text in ("Checked m1, m2, m3. Faults: 0.", "/app/greeting\nhello\n"):
+        assert any(text in output for output in outputs), (text, outputs)
 
 
 def check_every_member_has(guest: Guest, keys: list[str]) -> None:

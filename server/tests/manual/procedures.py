@@ -3,7 +3,7 @@
 
     KELSON=<binary> [KELSON_ETCD_DIR=target/peers] procedures.py
 
-KELSON_ETCD_DIR holds etcdctl, minio and age-keygen. The test needs root, ip, OpenSSL 3, curl and systemd-analyze. It runs
+KELSON_ETCD_DIR holds etcdctl and minio. The test needs root, ip, OpenSSL 3, curl and systemd-analyze. It runs
 in network, mount and process namespaces of its own. After a failure it keeps its directory, where `m1/run/journal` is a log.
 """
 
@@ -24,6 +24,24 @@ PAGES = {name: (ROOT / "docs" / name).read_text() for name in ("production.md", 
 BLOCKS = blocks(*PAGES)
 # A value that must appear in no file of a member or of the bucket. It is too short to be compressed.
 SECRET = "Rt5+Yb8Lc3_hG6sD"
+# For each member, a client that writes with both programs until the file `load-stop` exists.
+LOAD = """for MEMBER in $MEMBERS; do
+  : > "load-${MEMBER#*=}"
+  until [ -e load-stop ]; do
+    for CLIENT in kelson etcdctl; do
+      ETCDCTL_ENDPOINTS="https://${MEMBER#*=}:2379" $CLIENT put /app/load value --command-timeout 1m || echo "$CLIENT has failed"
+    done
+  done >> "load-${MEMBER#*=}" 2>&1 &
+done"""
+HANDSHAKE = """
+import socket, ssl, sys
+host, port, ca, own = sys.argv[1:]
+context = ssl.create_default_context(cafile=ca)
+context.verify_flags |= ssl.VERIFY_X509_STRICT
+context.load_cert_chain(own + ".crt", own + ".key")
+with context.wrap_socket(socket.create_connection((host, port)), server_hostname=host) as connection:
+    print(ssl.DER_cert_to_PEM_cert(connection.getpeercert(True)))
+"""
 
 
 def expect(text: str, output: str) -> None:
@@ -97,24 +115,36 @@ def lose_disk(machine: Machine) -> None:
         systemctl stop kelson; rm -r /var/lib/kelson; mkdir /var/lib/kelson""")
 
 
+def install(site: Site, machine: Machine) -> None:
+    (machine.home / "kelson").symlink_to(os.environ["KELSON"])
+    (machine.home / "deploy").symlink_to(ROOT / "deploy")
+    site.unused.discard("Install 1")
+    machine.run(BLOCKS["Install 1"])
+
+
 def reach_production(site: Site) -> None:
+    first_steps = "".join(BLOCKS[name] for name in ("Install 1", "Create the cluster's files 1", "Start and check 1"))
+    commands = [command for command in re.split(r"\n|&&|;|\|", first_steps) if command and not command.startswith("#")]
+    assert len(commands) <= 10 and not re.search("etcdctl|openssl|age", first_steps), commands
     for machine in site.machines:
-        (machine.home / "kelson").symlink_to(os.environ["KELSON"])
-        (machine.home / "deploy").symlink_to(ROOT / "deploy")
+        install(site, machine)
     (site.workstation.root / "usr/local/bin/kelson").symlink_to(os.environ["KELSON"])
-    site.follow("Install 1")
     findings = site.machines[0].run("systemd-analyze verify --man=no /etc/systemd/system/kelson.service")
     assert "kelson" not in findings, findings
-    for step in ("Describe the cluster 1", "Create the keys 1", "Issue the certificates 1", "Configure the members 1"):
-        site.follow(step)
-    for step in ("Configure the members 2", "Start 1", "Start 2", "Enable auth 1"):
-        site.follow(step)
+    site.follow("Create the cluster's files 1")
+    expect("Checked m1, m2, m3. Faults: 0.", site.follow("Start and check 1"))
+    site.follow("Enable auth 1")
     site.written["/app/greeting"] = "hello"
+    site.follow("Turn on the archive 1")
     site.put("secret")
-    expect("Checked m1, m2, m3. Faults: 0.", site.follow("Check 1"))
+    site.wait_for_archive("/app/secret")
     findings = json.loads(site.workstation.run("kelson doctor -w json"))["findings"]
     assert {finding["check"] for finding in findings} <= {"disk_latency", "slow_link"}, findings
     expect("/app/greeting\nhello\n", site.follow("Practice a restore 1"))
+    for machine in site.machines:
+        files = "client-ca.crt data.keys kelson.env peer-ca.crt peer.crt peer.key server.crt server.key"
+        assert sorted(machine.run("ls -A /etc/kelson").split()) == files.split()
+    expect("not the directory of a member", site.fails("./push .=10.0.0.1"))
 
     # Each port accepts the certificates of its own CA, and no other.
     client, peer = "--cert root.crt --key root.key", "--cert m2/peer.crt --key m2/peer.key"
@@ -125,6 +155,39 @@ def reach_production(site: Site) -> None:
     expect("kelson_auth_enabled 1", site.workstation.run("curl -sSf http://10.0.0.1:2381/metrics"))
 
 
+def served_certificate(site: Site, machine: Machine, port: int) -> str:
+    """Returns the PEM that a member presents, once Python has verified it strictly."""
+    files = {2379: "client-ca.crt root", 2380: "peer-ca.crt m1/peer"}[port]
+    return site.workstation.run(f"{sys.executable} -c '{HANDSHAKE}' {machine.address} {port} {files}")
+
+
+def renew_under_load(site: Site) -> None:
+    """Every request makes a new connection to one member, so a single failed handshake shows."""
+    directory = site.workstation.home / "kelson-cluster"
+    ports = [(machine, port, name) for machine in site.machines for port, name in ((2379, "server"), (2380, "peer"))]
+    before = {served_certificate(site, machine, port) for machine, port, _ in ports}
+    services = [machine.run("cat /proc/$(cat /run/running)/task/*/children") for machine in site.machines]
+    site.workstation.run(LOAD)
+
+    def wait_for_requests() -> None:
+        logs = [directory / f"load-{machine.address}" for machine in site.machines]
+        goals = {log: len(log.read_text().splitlines()) + 6 for log in logs}
+        eventually("requests", lambda: all(len(log.read_text().splitlines()) >= goal for log, goal in goals.items()))
+
+    for _ in range(3):
+        wait_for_requests()
+        expect("Renewed app.crt", site.follow("Renew the certificates 1"))
+    wait_for_requests()
+    for machine, port, name in ports:
+        served = served_certificate(site, machine, port)
+        assert served not in before and served.split() == (directory / machine.name / f"{name}.crt").read_text().split()
+    results = site.workstation.run("touch load-stop; wait; cat load-1*; rm load-*").splitlines()
+    assert set(results) == {"OK"}, [line for line in results if line != "OK"]
+    assert services == [machine.run("cat /proc/$(cat /run/running)/task/*/children") for machine in site.machines]
+    site.written["/app/load"] = "value"
+    print(f"{len(results)} requests during 3 renewals, none failed")
+
+
 def renew_expired_certificates(site: Site) -> None:
     for machine in site.machines:
         site.workstation.run(f"""openssl req -new -key {machine.name}/server.key -subj /CN=old -addext subjectAltName=IP:{machine.address} |
@@ -132,8 +195,8 @@ def renew_expired_certificates(site: Site) -> None:
     site.workstation.run("./push")
     site.doctor_reports("certificate expired")
     expect("Renew it, which needs no restart", site.fails("kelson doctor"))
-    site.follow("Issue the certificates 1")
-    site.workstation.run("./push")
+    expect("EXPIRED", site.workstation.run("kelson certs list ."))
+    assert "EXPIRED" not in site.follow("Renew the certificates 1")
 
 
 def add_again(site: Site, machine: Machine, *, is_second: bool = False) -> None:
@@ -235,22 +298,55 @@ def use_up_the_quota(site: Site) -> None:
         machine.run("sed -i /QUOTA_PREFIX/d /etc/kelson/kelson.env; systemctl restart kelson")
 
 
+def add_a_member(site: Site) -> None:
+    """The new member has a host name. It is removed again, because the checks expect three members."""
+    machine = Machine("m4", "10.0.0.4")
+    Path("machines/db4.example.com").symlink_to(machine.address)
+    for each in (machine, site.workstation, *site.machines):
+        each.run(f"echo {machine.address} db4.example.com >> /etc/hosts")
+    install(site, machine)
+    # As in etcd, a member is added only once the others have been connected for 5 s.
+    time.sleep(6)
+    site.follow("Add a member 1")
+    eventually("four members", lambda: "Checked m1, m2, m3, m4. Faults: 0." in site.workstation.attempt("kelson doctor")[1])
+    expect("hello", site.workstation.run("ETCDCTL_ENDPOINTS=https://db4.example.com:2379 etcdctl get /app/greeting"))
+    assert len({each.run("grep INITIAL_CLUSTER= /etc/kelson/kelson.env") for each in (machine, *site.machines)}) == 1
+    site.workstation.run("etcdctl member remove $(etcdctl member list | grep -F db4 | cut -d , -f 1)")
+    machine.run("systemctl stop kelson")
+    site.workstation.run("ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%,*}")
+
+
+def start_over_with_ipv6(site: Site) -> None:
+    for machine in (site.workstation, *site.machines):
+        address = machine.address.replace("10.0.0.", "fd00::")
+        Path("machines", address).symlink_to(machine.address)
+        machine.run(f"ip address add {address}/64 dev eth0 nodad")
+    for machine in site.machines:
+        machine.run("systemctl stop kelson; rm -r /var/lib/kelson")
+    site.workstation.run("mkdir ~/ipv6; cd ~/ipv6\n" + BLOCKS["Create the cluster's files 1"].replace("10.0.0.", "fd00::"))
+    expect("Checked m1, m2, m3. Faults: 0.", site.follow("Start and check 1"))
+    expect("OK", site.workstation.run("etcdctl put key value"))
+
+
 def run_inside() -> None:
     """Runs the procedures in the current directory, as the first process of its namespaces."""
     site = Site()
     for procedure in (
         reach_production,
+        renew_under_load,
         renew_expired_certificates,
         lose_a_member,
         lose_the_quorum,
         restore_from_the_archive,
         restore_from_copies,
         use_up_the_quota,
+        add_a_member,
     ):
         start = time.monotonic()
         procedure(site)
         site.check()
         print(f"{procedure.__name__}: ok, {time.monotonic() - start:.0f} s")
+    start_over_with_ipv6(site)
     assert not site.unused, f"no procedure runs these blocks: {sorted(site.unused)}"
     print(f"ran all {len(BLOCKS)} command blocks of {' and '.join(PAGES)}")
 
