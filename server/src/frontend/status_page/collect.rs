@@ -17,7 +17,7 @@ use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
 use crate::archive::member::Task;
 use crate::base::clock::wall_time;
-use crate::base::key_text::{self, bounded};
+use crate::base::key_text::{self, bounded, readable};
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::config::prefix_rules::Flaw;
 use crate::config::urls::Url;
@@ -41,6 +41,7 @@ pub(super) struct Settings {
     /// `--initial-advertise-peer-urls`.
     pub(super) advertised_peer_urls: Vec<String>,
     unsafe_no_fsync: bool,
+    is_throwaway: bool,
     max_learners: u64,
     compacts_near_quota: bool,
     flawed_rules: Vec<report::FlawedRule>,
@@ -58,6 +59,7 @@ impl Settings {
                 .map(Url::to_string)
                 .collect(),
             unsafe_no_fsync: settings.config.unsafe_no_fsync,
+            is_throwaway: settings.later.is_throwaway,
             max_learners: settings.config.membership.max_learners,
             compacts_near_quota: settings.later.quotas.compacts_near_quota,
             flawed_rules: settings.later.quotas.flawed_rules.iter().map(flawed).collect(),
@@ -160,6 +162,12 @@ pub(super) async fn report(
     for flaw in certificates.flaws() {
         report.problems.push(restart::problem(&flaw, &report.member_id));
     }
+    if settings.is_throwaway {
+        // The user has not set that flag, and the data is deleted anyway.
+        report
+            .problems
+            .retain(|problem| problem.kind != "unsafe_no_fsync");
+    }
     report
 }
 
@@ -216,7 +224,7 @@ fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member>
         };
         let mut member = report::Member {
             id: format!("{:x}", record.id),
-            name: bounded(&record.name),
+            name: readable(&bounded(&record.name)),
             role: role.to_owned(),
             is_connected: record.id == status.id || node.is_connected_to(record.id),
             is_witness: !record.name.is_empty() && record.client_urls.is_empty(),
@@ -338,7 +346,7 @@ fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
         .take(PREFIX_QUOTAS_MAX)
         .map(|usage| report::PrefixQuota {
             rule: usage.rule + 1,
-            prefix: Some(key_text::escape(&usage.prefix)),
+            prefix: Some(readable(&key_text::escape(&usage.prefix))),
             bytes: usage.bytes,
             limit_bytes: usage.limit_bytes,
             is_full: usage.is_full,
@@ -421,7 +429,7 @@ fn watcher(watcher: SlowWatcher) -> report::Watcher {
     report::Watcher {
         remote: watcher.remote.map(|address| address.to_string()),
         user: watcher.user.as_deref().map(bounded),
-        range: key_text::range(&watcher.key, &watcher.range_end),
+        range: readable(&key_text::range(&watcher.key, &watcher.range_end)),
         revisions_behind: watcher.revisions_behind,
         is_blocked: watcher.is_blocked,
     }
@@ -435,7 +443,7 @@ fn slow_request(request: SlowRequest) -> report::SlowRequest {
         remote: request.remote.map(|address| address.to_string()),
         user: request.user,
         common_name: request.common_name,
-        content: request.content,
+        content: readable(&request.content),
         request_bytes: request.request_bytes.map(|bytes| bytes as u64),
         response_bytes: request.response_bytes.map(|bytes| bytes as u64),
         error: request.error,
