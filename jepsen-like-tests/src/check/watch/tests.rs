@@ -375,7 +375,7 @@ const ACCEPTED: &[Variation] = &[
         for (place, event) in s.events(&request, 5).into_iter().enumerate() {
             let fragment = place == 0;
             let response = WatchResponse {
-                header: header(9),
+                header: header(5),
                 events: vec![event],
                 fragment,
                 ..WatchResponse::default()
