@@ -401,11 +401,14 @@ fn a_leader_chosen_during_a_cut_to_the_witness_stays_and_survives_the_preferred_
 }
 
 #[test]
-fn a_flapping_link_between_the_sites_moves_the_leadership_away_and_back_only_once() {
+fn a_flapping_link_between_the_sites_leaves_the_witness_leading_until_it_is_repaired() {
     run(3, async |cluster, sites| {
-        assert_eq!(flap(cluster, sites.preferred, sites.second).await, 2);
-        // A cut that lasts still moves the leadership.
+        // Only the witness reaches both sites. Priority takes the leadership back once, and then waits longer.
+        assert_eq!(flap(cluster, sites.preferred, sites.second).await, 3);
+        leads_within(cluster, sites.witness, SECOND).await;
+        leads_within(cluster, sites.preferred, 300 * SECOND).await;
+        // Recent elections do not delay the move that a cut-off site needs.
         cluster.network().cut(sites.preferred, sites.second);
-        leads_within(cluster, sites.witness, 20 * SECOND).await;
+        leads_within(cluster, sites.witness, 10 * SECOND).await;
     });
 }
