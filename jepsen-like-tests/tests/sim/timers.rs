@@ -16,7 +16,7 @@ fn run(seconds: u64, leader: u64, steps: impl AsyncFnOnce(&Script)) {
     Script::run_with(adjust, async |cluster| {
         let first = cluster.leader().await;
         cluster.put(1, "joined").await;
-        cluster.move_leader(first, leader).await.unwrap();
+        cluster.move_leader(first, leader).await.expect("a transfer");
         steps(cluster).await;
     });
 }

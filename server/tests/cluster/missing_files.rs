@@ -33,14 +33,14 @@ async fn assert_refuses_writes(member: &Member) {
 
 /// Lets `harm` change the directory `member` of a single member, and then rescues the data.
 async fn assert_is_rescued_after(harm: impl AsyncFnOnce(&Member, &Path)) {
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = tempfile::tempdir().expect("a scratch directory");
     let mut member = started(scratch.path()).await;
     harm(&member, &member.data_dir.join("member")).await;
     assert_refuses_writes(&member).await;
     let doctor = command(kelson())
         .args(["doctor", "--endpoints", member.endpoint()])
         .output()
-        .unwrap();
+        .expect("the doctor runs");
     assert!(!doctor.status.success() && String::from_utf8_lossy(&doctor.stdout).contains(NOTICED));
 
     let snapshot = scratch.path().join("snapshot.db");
@@ -52,12 +52,12 @@ async fn assert_is_rescued_after(harm: impl AsyncFnOnce(&Member, &Path)) {
         "--endpoints",
         member.endpoint(),
     ]);
-    outcome(save.arg(&snapshot)).unwrap();
+    outcome(save.arg(&snapshot)).expect("a snapshot");
     member.stop().await;
     let mut restored = Member::new(scratch.path(), "restored", &[]);
     restored
         .restore(&kelson(), &snapshot.display().to_string())
-        .unwrap();
+        .expect("a restore");
     restored.start(&kelson(), &[]);
     restored.ready().await;
     assert!(restored.client().get("k").await.is_some());
