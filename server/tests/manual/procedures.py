@@ -199,6 +199,18 @@ def renew_expired_certificates(site: Site) -> None:
     assert "EXPIRED" not in site.follow("Renew the certificates 1")
 
 
+def rotate_the_data_key(site: Site) -> None:
+    site.workstation.run("cp data.keys old.keys")
+    site.follow("Rotate the data key 1")
+    keys = site.workstation.run("cat data.keys")
+    assert len(set(keys.split())) == 2
+    # A directory that has missed the rotation must not take the new key away.
+    expect("would become unreadable", site.fails("cp old.keys m1/data.keys; ./push"))
+    assert [machine.run("cat /etc/kelson/data.keys") for machine in site.machines] == [keys] * 3
+    eventually("the conversion", lambda: "converting" not in site.workstation.run("kelson status"))
+    site.workstation.run('rm old.keys; sed -i 2d data.keys; for COPY in */data.keys; do cp data.keys "$COPY"; done; ./push --restart')
+
+
 def add_again(site: Site, machine: Machine, *, is_second: bool = False) -> None:
     site.workstation.run(f"NAME={machine.name} ADDRESS={machine.address}")
 
@@ -336,6 +348,7 @@ def run_inside() -> None:
         reach_production,
         renew_under_load,
         renew_expired_certificates,
+        rotate_the_data_key,
         lose_a_member,
         lose_the_quorum,
         restore_from_the_archive,
