@@ -326,8 +326,11 @@ fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     let history = facts.data.history_bytes();
     let is_worth_it = history >= free / FREE_PER_HISTORY_BYTE_MAX
         && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
-    // On a volume that something else has filled, puts would be refused even without the history.
-    let can_help = free.saturating_add(facts.on_disk(history)) >= needed.reserve_bytes && history > 0;
+    // On a volume that something else has filled, puts may be refused even without the history. A small database needs only a
+    // part of the reserve, and the voters' databases have about the same size.
+    let reserve = needed.reserve_bytes;
+    let for_puts = (facts.used_bytes / OWN_RESERVE_DIVISOR).clamp(reserve / PACED_RESERVE_DIVISOR, reserve);
+    let can_help = free.saturating_add(facts.on_disk(history)) >= for_puts && history > 0;
     let full = under(Pressure::Full);
     let cluster = &mut decision.cluster;
     cluster.disks_are_full = full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN);
