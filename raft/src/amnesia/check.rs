@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::evidence::{
     INCARNATIONS_MAX, NO_PROGRESS, SIGHTINGS_MAX, contradicts, is_beyond, is_void, progress_of,
 };
+use super::records::unless_directory_is_gone;
 use super::verdict::{Cause, HistoryReport, Meeting, Side, Verdict, verdict};
 use super::{AmnesiaGuard, Exchange};
 
@@ -53,8 +54,7 @@ impl AmnesiaGuard {
         };
         // The sighting must be durable before the peer can vote or acknowledge an entry here. Otherwise a restart of this
         // member would lose the only evidence that the peer has done so.
-        let every_error_is_fatal = Some;
-        self.save(required_version, every_error_is_fatal).await?;
+        self.save(required_version, unless_directory_is_gone).await?;
         // From here on the peer counts toward the quorum that admits this member.
         self.contacts.send_if_modified(|contacts| {
             let has_room = contacts.len() < SIGHTINGS_MAX || contacts.contains_key(&peer);

@@ -54,6 +54,15 @@ pub(super) struct Records {
     pub(super) required: u64,
 }
 
+/// Returns `fault` as fatal, unless it shows that the member's directory was deleted or moved. Such a member must keep running,
+/// because it may have the last copy of the data.
+pub(super) fn unless_directory_is_gone(fault: Fault) -> Option<Fault> {
+    match fault {
+        Fault::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => None,
+        fault => Some(fault),
+    }
+}
+
 impl AmnesiaGuard {
     /// Merges the `report` of `peer`, which has passed the check, into the records in memory.
     pub(super) fn record(&self, peer: u64, report: &peer::IncarnationReport) {
@@ -117,18 +126,10 @@ impl AmnesiaGuard {
 
     async fn save_progress(&self) {
         let version = self.records.lock().version;
-        // A full disk only postpones this write, since the old file stays valid. A member whose directory was deleted must keep
-        // running, because it may have the last copy of the data.
+        // A full disk only postpones this write, since the old file stays valid.
         let saving = self.save(version, |fault| match fault {
-            Fault::Io { source, .. }
-                if matches!(
-                    source.kind(),
-                    io::ErrorKind::StorageFull | io::ErrorKind::NotFound
-                ) =>
-            {
-                None
-            }
-            fault => Some(fault),
+            Fault::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => None,
+            fault => unless_directory_is_gone(fault),
         });
         if let Err(error) = saving.await {
             tracing::warn!(error, "cannot save the progress of peers");

@@ -29,6 +29,8 @@ pub enum InabilityCause {
     StalledDisk,
     /// The member hears a leader, and the committed entries that it lacks do not arrive. It still forwards lease renewals.
     MissingEntries,
+    /// A file of the member's data was deleted, moved or replaced, and another member leads. It still forwards lease renewals.
+    MissingFiles,
 }
 
 impl fmt::Display for InabilityCause {
@@ -37,6 +39,7 @@ impl fmt::Display for InabilityCause {
             Self::NoLeader => "it has no contact with a leader that has a quorum",
             Self::StalledDisk => "its stalled disk keeps it from applying committed writes",
             Self::MissingEntries => "the leader's committed writes have not reached it",
+            Self::MissingFiles => "a file of its data is missing",
         })
     }
 }
@@ -48,6 +51,8 @@ pub(super) struct Signs {
     pub(super) contact: Option<Instant>,
     /// Whether the leader reports that it has been without contact with a quorum for an election timeout.
     pub(super) has_leader_lost_quorum: bool,
+    /// Whether a file of this member is missing while another member leads, so that clients have somewhere to go.
+    pub(super) follows_without_files: bool,
     /// The index of the newest applied entry.
     pub(super) applied: u64,
     /// The index up to which this member has the committed entries.
@@ -114,6 +119,8 @@ impl Ability {
         }
         let cause = if self.lacks_contact() {
             Some(InabilityCause::NoLeader)
+        } else if signs.follows_without_files {
+            Some(InabilityCause::MissingFiles)
         } else if self.sweeps_without_apply < self.sweeps_max {
             None
         } else if has_stalled() {
@@ -134,14 +141,14 @@ impl Ability {
 mod tests {
     use std::time::Duration;
 
-    use super::InabilityCause::{MissingEntries, NoLeader, StalledDisk};
+    use super::InabilityCause::{MissingEntries, MissingFiles, NoLeader, StalledDisk};
     use super::*;
 
     /// Returns the state after one sweep for each letter, where an election timeout is three sweeps.
     ///
     /// * `.`: all is well. `x`: there is no contact. `q`: the leader has lost its quorum. `d`: the disk is stalled, and nothing waits to be applied.
     /// * `b`: committed entries wait. `s`: they wait, and the disk is stalled. `a`: as `s`, but one of them is applied.
-    /// * `m`: committed entries are missing.
+    /// * `m`: committed entries are missing. `f`: a file is missing.
     fn after(history: &str) -> Option<InabilityCause> {
         let (state, published) = watch::channel(None);
         let (mut ability, mut now) = (Ability::new(3, state), Instant::now());
@@ -155,6 +162,7 @@ mod tests {
             let signs = Signs {
                 contact,
                 has_leader_lost_quorum: letter == 'q',
+                follows_without_files: letter == 'f',
                 applied,
                 received: applied + u64::from("bsa".contains(letter)),
                 committed: applied + u64::from("bsam".contains(letter)),
@@ -187,6 +195,8 @@ mod tests {
             (".mmmb", None),
             (".xxxm", Some(MissingEntries)),
             (".xxxma", None),
+            (".f", Some(MissingFiles)),
+            (".ffff.", None),
         ] {
             assert_eq!(after(history), expected, "{history}");
         }

@@ -508,6 +508,8 @@ impl Forwarder {
         Signs {
             contact: self.last_contact(watched, leader, now),
             has_leader_lost_quorum: self.context.health.reports_lost_quorum(leader, term),
+            follows_without_files: ![0, self.context.id].contains(&leader)
+                && watched.log.disk().missing_file().is_some(),
             applied: watched.applied.borrow().0.map_or(0, |at| at.index),
             received,
             committed: watched.evidence.leader_commit().max(received),

@@ -150,3 +150,26 @@ async fn a_leader_whose_wal_is_deleted_gives_way_and_counts_for_no_quorum() {
     assert!(!matches!(write, Ok(Ok(_))));
     assert!(cluster.status(harmed).await.is_some(), "it keeps running");
 }
+
+#[tokio::test]
+async fn a_follower_whose_directory_is_moved_is_unable_to_serve_and_outlasts_the_restart_of_a_peer() {
+    let mut cluster = Members::start_light(&kelson(), &[]).await;
+    let leader = cluster.leader(0).await;
+    let (harmed, restarted) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
+    let (directory, moved) = (
+        cluster.data(harmed).join("member"),
+        cluster.data(harmed).join("moved"),
+    );
+    fs::rename(&directory, &moved).unwrap();
+    eventually("the inability", async || {
+        cluster.log(harmed).contains("a file of its data is missing")
+    })
+    .await;
+
+    cluster.kill(restarted);
+    cluster.spawn(restarted);
+    eventually("the peer", async || cluster.is_healthy(restarted).await).await;
+    // In this time the restarted member also dials the harmed one, which cannot record it.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(cluster.status(harmed).await.is_some(), "it keeps running");
+}

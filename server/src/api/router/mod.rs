@@ -292,7 +292,7 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
             call.admit(Learner::Refuses).await?;
             let library = Library::of(&call.headers);
             let moves = match failover::applies_to(&call.context, library) {
-                true if precheck::needs_leader(&call.headers) => Moves::IfEntriesAreMissing,
+                true if precheck::needs_leader(&call.headers) => Moves::IfDataIsMissing,
                 true => Moves::IfUnable,
                 false => Moves::Never,
             };

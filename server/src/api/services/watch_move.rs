@@ -30,8 +30,8 @@ pub(crate) enum Moves {
     Never,
     /// Whenever this member is unable to serve.
     IfUnable,
-    /// Only for the one cause that does not end a stream which requires a leader with `no leader`.
-    IfEntriesAreMissing,
+    /// Only for the causes that do not end a stream which requires a leader with `no leader`.
+    IfDataIsMissing,
 }
 
 /// Resolves with the error that makes the client resume the watchers of `stream` elsewhere. The stream must have just been opened.
@@ -52,7 +52,11 @@ pub(super) async fn time_to_move(
     loop {
         let earliest = Instant::now() + CHECK_EVERY;
         let state = unable_until(node, |state| {
-            let counts = moves == Moves::IfUnable || state.cause == InabilityCause::MissingEntries;
+            let lacks_data = matches!(
+                state.cause,
+                InabilityCause::MissingEntries | InabilityCause::MissingFiles
+            );
+            let counts = moves == Moves::IfUnable || lacks_data;
             // The clients of a replica have chosen it for its place, and expect to sit out a partition there.
             (counts && !node.is_replica())
                 .then(|| earliest.max(state.since + MOVE_TIMEOUTS * node.election_timeout()))
