@@ -19,6 +19,9 @@ def at_fault(cluster: Cluster, step: Step | None) -> tuple[set[int], set[int]]:
     must = {number for number, member in enumerate(cluster.members) if member.is_paused or not member.should_run}
     # Standing connections hide that a member cannot be dialed.
     may = set(cluster.router.undialable)
+    # Without DNS, no member can be dialed by its name.
+    if cluster.name_server.state != "answering":
+        may |= everyone
     # A median takes five fsyncs, which a step may not last.
     (may if step else must).update(cluster.environment.slow)
     if cluster.certificates and time.time() > cluster.certificates.expiry:
