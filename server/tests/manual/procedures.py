@@ -324,6 +324,8 @@ def add_a_member(site: Site) -> None:
     eventually("four members", lambda: "Checked m1, m2, m3, m4. Faults: 0." in site.workstation.attempt("kelson doctor")[1])
     expect("hello", site.workstation.run("ETCDCTL_ENDPOINTS=https://db4.example.com:2379 etcdctl get /app/greeting"))
     assert len({each.run("grep INITIAL_CLUSTER= /etc/kelson/kelson.env") for each in (machine, *site.machines)}) == 1
+    # The same 5 s count for a removal, and the request may reach the member that has just started.
+    time.sleep(6)
     site.workstation.run("etcdctl member remove $(etcdctl member list | grep -F db4 | cut -d , -f 1)")
     machine.run("systemctl stop kelson")
     site.workstation.run("ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%,*}")
