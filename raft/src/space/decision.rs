@@ -192,6 +192,8 @@ pub(crate) struct Decision {
     /// Bytes of entries that a follower may accept until the next decision; `None` if there is no limit.
     pub(crate) intake_bytes: Option<u64>,
     pub(crate) room: Room,
+    /// Bytes that this member's volume lacks for puts; `None` if they fit.
+    shortfall_bytes: Option<u64>,
     pub(crate) cluster: ClusterDecision,
 }
 
@@ -283,6 +285,7 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     decision.room.pressure = if facts.is_rewriting {
         Pressure::None
     } else if left < full_bytes {
+        decision.shortfall_bytes = Some(full_bytes - left);
         Pressure::Full
     } else if left < CRITICAL_RESERVES * reserve {
         Pressure::Critical
@@ -326,11 +329,12 @@ fn judge_quorum(facts: &Facts, decision: &mut Decision) {
     let history = facts.data.history_bytes();
     let is_worth_it = history >= free / FREE_PER_HISTORY_BYTE_MAX
         && reaches(history, HISTORY_PERCENT, facts.data.in_use_bytes);
-    // On a volume that something else has filled, puts may be refused even without the history. A small database needs only a
-    // part of the reserve, and the voters' databases have about the same size.
+    // On a volume that something else has filled, puts may be refused even without the history. Peers do not report what they lack,
+    // so that is an estimate: a small database needs only a part of the reserve, and the voters' databases have about the same size.
     let reserve = needed.reserve_bytes;
     let for_puts = (facts.used_bytes / OWN_RESERVE_DIVISOR).clamp(reserve / PACED_RESERVE_DIVISOR, reserve);
-    let can_help = free.saturating_add(facts.on_disk(history)) >= for_puts && history > 0;
+    let shortfall = (for_puts.saturating_sub(free)).min(decision.shortfall_bytes.unwrap_or(u64::MAX));
+    let can_help = history > 0 && facts.on_disk(history) >= shortfall;
     let full = under(Pressure::Full);
     let cluster = &mut decision.cluster;
     cluster.disks_are_full = full > voters - quorum || (full > dispensable && free < ROOM_BYTES_MIN);

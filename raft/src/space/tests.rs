@@ -76,11 +76,11 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
         ([24, 12, 0, 0, 2], "log puts"),
         ([25, 12, 0, 0, 2], "log"),
         ([120, 30, 0, 200, 20], "history"),
-        ([10, 2, 0, 49, 2], "puts"),
-        ([10, 2, 0, 50, 2], "history puts"),
+        ([10, 2, 0, 14, 2], "puts"),
+        ([10, 2, 0, 15, 2], "history puts"),
         // A larger database needs the whole reserve.
-        ([10, 2, 0, 99, 800], "puts"),
-        ([10, 2, 0, 100, 800], "history puts"),
+        ([10, 2, 0, 89, 800], "puts"),
+        ([10, 2, 0, 90, 800], "history puts"),
     ] {
         assert_eq!(given_up(&member(sizes)), expected, "{sizes:?}");
     }
@@ -126,7 +126,7 @@ fn a_reader_that_has_caused_no_growth_goes_only_in_place_of_puts() {
 #[test]
 fn history_that_takes_little_disk_space_stays() {
     let compressed = Facts {
-        used_bytes: 56,
+        used_bytes: 16,
         ..member([10, 2, 0, 600, 100])
     };
     assert_eq!(given_up(&compressed), "puts");
