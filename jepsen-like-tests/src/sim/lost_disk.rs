@@ -1,6 +1,6 @@
 //! Faults that start a member on an empty disk or on an old copy of its own.
 //!
-//! A disk is replaced only when every other voter can tell: each has served a request from a life of the member that the
+//! A disk is replaced only when every other member can tell: each has served a request from a life of the member that the
 //! replacement knows nothing of. One disk is replaced at a time. The member must stop with a clear error, must never help
 //! to elect a leader, and must be accepted again once its own disk is back.
 
@@ -53,7 +53,13 @@ async fn replace(cluster: &Cluster, member: u64, disk: FaultyDisk, life: u64, ra
     };
     kill(cluster, lagging);
     sleep(Duration::from_millis(random.below(4000))).await;
-    let is_free = cluster.replaced_disk().is_none();
+    // A replica that cannot tell would record the replacement as the member, and then refuse the member's own disk.
+    let replicas = cluster.inner.plan.replica_ids();
+    let replicas_can_tell = cluster
+        .members()
+        .filter(|other| *other != member && replicas.contains(other))
+        .all(|other| network.served_life(other, member) > life);
+    let is_free = cluster.replaced_disk().is_none() && replicas_can_tell;
     if is_free {
         kill(cluster, complete);
         cluster.replace_disk(member, disk);
