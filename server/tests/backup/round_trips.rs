@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kelson_launcher::Member;
+use kelson_launcher::{Member, eventually};
 use kelson_proto::etcdserverpb as pb;
 
 use crate::backup::data::{Client, save, state};
@@ -124,21 +124,26 @@ async fn a_bumped_restore_is_the_same_with_either_tool() {
         Client::of(member).await.put("after", b"bump", 0).await;
     }
     let expected = state(&control).await;
-    let mut rolling_hashes = Vec::new();
     for member in &members {
-        let client = Client::of(member).await;
-        assert_eq!(client.state().await, expected);
-        rolling_hashes.push(
-            client
-                .maintenance()
-                .hash(pb::HashRequest {})
-                .await
-                .unwrap()
-                .into_inner()
-                .hash,
-        );
+        assert_eq!(state(member).await, expected);
     }
-    assert_eq!(rolling_hashes, [rolling_hashes[0]; 3]);
+    // The hash covers the checkpoints of idle leases, and the leader may write one between two requests.
+    eventually("equal rolling hashes", async || {
+        let mut hashes = Vec::new();
+        for member in &members {
+            let mut maintenance = Client::of(member).await.maintenance();
+            hashes.push(
+                maintenance
+                    .hash(pb::HashRequest {})
+                    .await
+                    .unwrap()
+                    .into_inner()
+                    .hash,
+            );
+        }
+        hashes == [hashes[0]; 3]
+    })
+    .await;
     save(&members[0], "bumped.db").await;
     assert_same_status(scratch, "bumped.db");
     assert_eq!(
