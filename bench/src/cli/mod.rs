@@ -99,6 +99,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
                 .map_or_else(binary::sibling_server, Ok)?,
             recorded: flags.value("file")?,
             records: flags.value("record")?,
+            only: flags.optional("only")?,
             directory: flags.value("dir")?,
         }),
         "waits" => Subcommand::Waits(waits_plan(flags)?),
@@ -504,6 +505,7 @@ fn count_command() -> Command {
         .args([
             flag("server", "BINARY", "Release build to measure [default: kelson in this program's directory]"),
             flag("file", "PATH", "The recorded figures").default_value("bench/counts.json"),
+            flag("only", "LOAD,...", "Run only these of put, get, renewal, watched-put, list, update and batch [default: all]"),
             flag("record", "true|false", "Replace the recorded figures instead of checking them").default_value("false"),
             directory_flag(),
         ])
