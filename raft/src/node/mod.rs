@@ -1,6 +1,6 @@
 //! [`Node`]: the running Raft participant, and the crate's interface to the server.
 //!
-//! `recovery/` opens the data directory, and `start.rs` builds the layers on it, with `core.rs` and `relay.rs`. This folder also holds the
+//! `recovery/` opens the data directory, and `start/` builds the layers on it, with `core.rs` and `relay.rs`. This folder also holds the
 //! tasks that use several layers: log purging (`purge.rs`), the state hash comparison (`consistency.rs`), the
 //! contact with every peer (`gossip.rs`, `contact.rs`, `delivery_probe.rs`, `roll_call.rs`, `test_dial.rs`), the effects of applied membership changes (`roster.rs`) and of the
 //! feature level (`downgrade.rs`), a joiner's progress reports (`catch_up.rs`), the free space (`space.rs`), and the choice of the session in
