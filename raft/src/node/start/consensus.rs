@@ -9,8 +9,8 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::Base;
 use super::storage::{LogLayer, StateLayer};
-use super::{Base, start};
 use crate::amnesia::AmnesiaGuard;
 use crate::election::campaign::Campaign;
 use crate::election::evidence::LeaderEvidence;
