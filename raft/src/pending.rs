@@ -88,7 +88,7 @@ impl PendingProposals {
     }
 
     /// Whether one more command of `bytes` bytes is within the limits.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_capacity(&self, bytes: usize) -> bool {
         self.slots.len() < OUTSTANDING_COMMANDS_MAX && self.bytes + bytes <= OUTSTANDING_BYTES_MAX
     }
 
@@ -374,8 +374,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn bounds_hold() {
         let mut pending = PendingProposals::new(7, 1);
-        assert!(pending.has_room(OUTSTANDING_BYTES_MAX));
+        assert!(pending.has_capacity(OUTSTANDING_BYTES_MAX));
         let _wait = propose(&mut pending, Instant::now());
-        assert!(!pending.has_room(OUTSTANDING_BYTES_MAX));
+        assert!(!pending.has_capacity(OUTSTANDING_BYTES_MAX));
     }
 }

@@ -184,7 +184,7 @@ impl Forwarder {
             if self.is_stopping() {
                 return Err(ProposeError::Stopped);
             }
-            if !pending.has_room(plain_bytes) {
+            if !pending.has_capacity(plain_bytes) {
                 return Err(ProposeError::TooManyRequests);
             }
             // Checked again under the lock, with which a downgrade looks for compressed commands.
@@ -356,7 +356,7 @@ impl Forwarder {
                             tokio::task::yield_now().await;
                         }
                     }
-                    () = session.room(), if !session.has_room() => {}
+                    () = session.wait_for_capacity(), if !session.has_capacity() => {}
                     _ = sweep.tick() => {
                         if link.session().is_none() {
                             watched.history.lock().connection_lost(Instant::now());
@@ -394,9 +394,9 @@ impl Forwarder {
             .map(vote_message)
     }
 
-    /// Sends the queued reads, calls and commands, as far as `session` has room.
+    /// Sends the queued reads, calls and commands, as far as the queue of `session` has capacity.
     fn send_waiting(&self, session: &Session, leadership: Leadership) -> io::Result<()> {
-        if !session.has_room() {
+        if !session.has_capacity() {
             return Ok(());
         }
         if let Some(token) = self.reads.lock().start_round(Instant::now()) {
@@ -415,7 +415,7 @@ impl Forwarder {
                 }),
             )?;
         }
-        while session.has_room() {
+        while session.has_capacity() {
             let proposals = self
                 .pending
                 .lock()

@@ -7,7 +7,7 @@ use super::Health;
 use crate::space::decision::Room;
 
 impl Health {
-    /// Returns whether this member votes, and the room of each other voter, which is `None` if that voter is unreachable
+    /// Returns whether this member votes, and the disk space of each other voter, which is `None` if that voter is unreachable
     /// or far behind `leader`.
     ///
     /// A voter that only `leader` reaches still counts towards commits, so it is taken to have space. If it lacks space, the

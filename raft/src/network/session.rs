@@ -17,15 +17,15 @@ use super::connection::Connection;
 use super::frame::{Frame, FrameReader, FrameWriter, Kind, Purpose, Put, ReceivedBytes};
 use crate::codec::invalid;
 
-/// Number of frames in flight at which a session has no room. A peer responds to an append only after its fsync, but
+/// Number of frames in flight at which a session has no capacity. A peer responds to an append only after its fsync, but
 /// appends also carry the commit index: with a low limit, a peer whose disk stalls could not apply what the others have
 /// committed.
 const FRAMES_IN_FLIGHT_MAX: usize = 1024;
 
-/// Bytes in flight at which a session has no room.
+/// Bytes in flight at which a session has no capacity.
 pub(crate) const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
-/// Number of frames in flight at which a session refuses more. Small requests, such as votes, do not wait for room.
+/// Number of frames in flight at which a session refuses more. Small requests, such as votes, do not wait for capacity.
 pub(crate) const FRAMES_QUEUED_MAX: usize = 2 * FRAMES_IN_FLIGHT_MAX;
 
 /// Number of received frames that may wait for the subscriber.
@@ -178,7 +178,7 @@ impl Session {
     }
 
     /// Whether a sender of many or large frames may queue another.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         let queue = self.queue.lock();
         queue.frames() < FRAMES_IN_FLIGHT_MAX
             && queue.unwritten_bytes.max(queue.owed_bytes) < BYTES_IN_FLIGHT_MAX
@@ -200,11 +200,11 @@ impl Session {
         oldest.is_some_and(|oldest| queue.heard_ticks - oldest.heard_ticks_before >= NARROW_HEARD_TICKS)
     }
 
-    /// Resolves once [`Self::has_room`] holds, which it does after the connection has ended.
-    pub(crate) async fn room(&self) {
+    /// Resolves once [`Self::has_capacity`] holds, which it does after the connection has ended.
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let freed = self.freed.notified();
-            if self.has_room() {
+            if self.has_capacity() {
                 return;
             }
             freed.await;
@@ -347,7 +347,7 @@ impl Session {
             return !self.queue.lock().owed.is_empty();
         }
         // The frames that fill the queue are probes enough.
-        if self.has_room() {
+        if self.has_capacity() {
             drop(match has_keepalives {
                 true => self.send(Kind::Alive, ()),
                 false => self.send(Kind::ReadIndex, peer::ReadIndexRequest::default()),
@@ -499,9 +499,9 @@ mod tests {
             let requests = std::iter::from_fn(|| session.request(Kind::VoteCheck, check(1)).ok());
             let mut responses: Vec<Response> = requests.take(10 * FRAMES_QUEUED_MAX).collect();
             assert_eq!(responses.len(), FRAMES_QUEUED_MAX);
-            assert!(!session.has_room());
+            assert!(!session.has_capacity());
             drop(inbound);
-            session.room().await;
+            session.wait_for_capacity().await;
             assert!(responses.pop().unwrap().await.is_err());
             assert!(session.send(Kind::VoteCheck, check(1)).is_err());
         })

@@ -58,7 +58,7 @@ impl PeerService {
         let order = Mutex::new(());
         let mut replies = pin!(FuturesOrdered::new().then(|reply| self.paced(reply)));
         loop {
-            let has_room = replies.get_ref().len() < REQUESTS_MAX;
+            let has_capacity = replies.get_ref().len() < REQUESTS_MAX;
             tokio::select! {
                 biased;
                 Some(reply) = replies.next() => {
@@ -70,7 +70,7 @@ impl PeerService {
                     }
                     inbound.writer.flush_within(self.context.reply_timeout).await?;
                 }
-                frame = inbound.next(), if has_room => {
+                frame = inbound.next(), if has_capacity => {
                     let Some(frame) = frame? else { return Ok(()) };
                     // openraft has it once this has been polled, which must happen in order: a future that gives
                     // way to others would let the next one pass.
@@ -177,7 +177,7 @@ impl PeerService {
             Request::Append(Append { request, quiet }) => {
                 let [previous, committed] =
                     [request.prev_log_id, request.leader_commit].map(|id| Some(id?.index()));
-                let reply = self.append_within_room(request, order).await;
+                let reply = self.append_within_disk_space(request, order).await;
                 reply.map(|reply| match quiet {
                     true => Reply::None,
                     false => Reply::Append(reply, previous.min(committed)),

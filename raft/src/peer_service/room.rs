@@ -1,4 +1,4 @@
-//! Passes appends to openraft no faster than the disk has room for their entries, which [`crate::space::intake`] decides.
+//! Passes appends to openraft no faster than the disk has space for their entries, which [`crate::space::intake`] decides.
 
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
@@ -15,7 +15,7 @@ impl PeerService {
     /// Appends the entries of `request`, and waits for disk space first if necessary.
     ///
     /// The appends of one connection share the lock `order`. It is fair, so no append overtakes one that waits.
-    pub(super) async fn append_within_room(
+    pub(super) async fn append_within_disk_space(
         &self,
         request: Request,
         order: &Mutex<()>,

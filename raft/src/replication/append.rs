@@ -82,7 +82,7 @@ impl PeerClient {
         Ok(Box::pin(futures::stream::iter(known).chain(replies)))
     }
 
-    /// Waits for the responses that an earlier stream has left, and for room on the connection. `first` opens the new stream.
+    /// Waits for the responses that an earlier stream has left, and for capacity in the session's queue. `first` opens the new stream.
     ///
     /// Returns early with the newest entry of `first` that those responses cover. On a slow link the others take minutes, and a
     /// follower that does not seem to advance loses the log that it needs.
@@ -118,7 +118,7 @@ impl PeerClient {
                 Err(error) => return Err(error),
             }
         }
-        timeout(STREAM_STALL_MAX, session.room())
+        timeout(STREAM_STALL_MAX, session.wait_for_capacity())
             .await
             .map_err(|_| stalled())?;
         Ok(None)
@@ -255,7 +255,7 @@ where
             if !waiting && self.input.is_none() && self.notification.is_none() {
                 return Ok(None);
             }
-            let may_send = self.session.has_room();
+            let may_send = self.session.has_capacity();
             let mut message = tokio::select! {
                 biased;
                 frame = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
@@ -268,8 +268,8 @@ where
                     }
                     return Ok(Some(result));
                 }
-                room = timeout(STREAM_STALL_MAX, self.session.room()), if !may_send => {
-                    room.map_err(|_| stalled())?;
+                waited = timeout(STREAM_STALL_MAX, self.session.wait_for_capacity()), if !may_send => {
+                    waited.map_err(|_| stalled())?;
                     continue;
                 }
                 request = next_of(&mut self.input), if may_send && self.input.is_some() => {

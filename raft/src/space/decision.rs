@@ -40,7 +40,7 @@ const SEGMENT_SHRINK_FACTOR: u64 = 64;
 /// Least time in which clients may write a quorum's free space, in seconds. A peer's report is up to a second old, and a write
 /// can take three times its size in the log and the database.
 const FILL_SECONDS_MIN: u64 = 5;
-/// Room below which a full voter cannot take the paced writes until an unreachable voter returns.
+/// Disk space below which a full voter cannot take the paced writes until an unreachable voter returns.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
 
 /// Bytes of the database's free pages that count for each free byte of the volume. The log and the small files cannot use those pages.
@@ -59,7 +59,7 @@ const RELEASABLE_LOG_DIVISOR: u64 = 2;
 const FREE_PER_HISTORY_BYTE_MAX: u64 = 3;
 /// Divisor of the member's own share of a volume that gives its reserve, if other programs have taken the rest.
 const OWN_RESERVE_DIVISOR: u64 = 8;
-/// Divisor of the reserve that a follower keeps from entries. One that is held back needlessly falls behind, and has no room for a snapshot.
+/// Divisor of the reserve that a follower keeps from entries. One that is held back needlessly falls behind, and has no disk space for a snapshot.
 const INTAKE_RESERVE_DIVISOR: u64 = 8;
 /// Bytes that an entry takes in the database for each of its own, unless its values are tiny.
 const DATABASE_BYTES_PER_ENTRY_BYTE: u64 = 2;

@@ -1,4 +1,4 @@
-//! [`Intake`]: limits the entries that a follower accepts to what its disk has room for.
+//! [`Intake`]: limits the entries that a follower accepts to what its disk has space for.
 //!
 //! The pace of writes does not protect a follower that catches up. The leader sends old entries at the speed of the network, and
 //! may have more of them than the follower's disk holds. Their space returns only after a checkpoint covers them.
@@ -75,15 +75,15 @@ impl Intake {
         Admitted { intake: self, bytes }
     }
 
-    /// Takes `bytes` from the budget after [`Intake::make_room`], even if the budget is still too small. An append is never refused,
+    /// Takes `bytes` from the budget after [`Intake::wait_for_space`], even if the budget is still too small. An append is never refused,
     /// because it may hold the compaction that frees the space.
     pub(crate) async fn take(&self, bytes: u64) -> Admitted<'_> {
-        self.make_room(bytes).await;
+        self.wait_for_space(bytes).await;
         self.admit(&mut self.totals.lock(), bytes)
     }
 
     /// Waits until the budget has `bytes`, or until the member has released all the space that it can.
-    async fn make_room(&self, bytes: u64) {
+    async fn wait_for_space(&self, bytes: u64) {
         let (request, mut released) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();

@@ -1,4 +1,4 @@
-//! The fair queue in front of the Raft node: what a write costs, and how long it holds its room in the window.
+//! The fair queue in front of the Raft node: what a write costs, and how long it holds its permit for the window.
 
 use bytes::Bytes;
 use kelson_raft::node::Node;
@@ -94,7 +94,7 @@ fn cost_and_bytes(reader: &StoreReader, command: &Command) -> Option<(u64, u64)>
     ))
 }
 
-/// A write's room in the window.
+/// A write's permit, which is its share of the window.
 pub(super) struct Admitted<'a> {
     node: &'a Node,
     /// `None` for a command that needs none.
@@ -136,7 +136,7 @@ impl ServiceContext {
 }
 
 impl Admitted<'_> {
-    /// Returns the room of a write that has been applied, or has failed.
+    /// Releases the permit of a write that has been applied, or has failed.
     pub(super) fn finish(mut self, is_applied: bool) {
         if let Some(permit) = self.permit.take()
             && is_applied
@@ -147,7 +147,7 @@ impl Admitted<'_> {
 }
 
 impl Drop for Admitted<'_> {
-    /// A cancelled write stays in the log's pipeline, so it keeps its room. A client could otherwise pass the window by
+    /// A cancelled write stays in the log's pipeline, so it keeps its permit. A client could otherwise pass the window by
     /// giving up on each request.
     fn drop(&mut self) {
         if let Some(permit) = self.permit.take() {

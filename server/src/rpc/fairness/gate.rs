@@ -1,4 +1,4 @@
-//! [`Gate`]: admits requests while a [`Capacity`] has room, and queues the others fairly.
+//! [`Gate`]: admits requests while a [`Capacity`] is not used up, and queues the others fairly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use crate::rpc::errors::ClientError;
 
 /// What a gate hands out.
 pub(crate) trait Capacity {
-    /// Takes room for a request of `cost`, if there is any.
+    /// Takes capacity for a request of `cost`, if there is any.
     fn try_take(&mut self, cost: u64) -> bool;
-    /// Returns that room. `took` is the time for which it was used, if the request has succeeded.
+    /// Releases the capacity that a request has taken. `took` is the time for which it was used, if the request has succeeded.
     fn give_back(&mut self, cost: u64, took: Option<Duration>);
 }
 
@@ -47,7 +47,7 @@ struct State<C> {
     capacity: C,
     /// A request is admitted by a message.
     waiting: FairQueue<oneshot::Sender<()>>,
-    /// The number of requests that have room.
+    /// The number of requests that hold a permit.
     admitted: usize,
     /// When one of them last succeeded, or the gate last was idle.
     progressed: Instant,
@@ -56,7 +56,7 @@ struct State<C> {
 impl<C: Capacity> State<C> {
     fn admit_waiting(&mut self) {
         loop {
-            // The second too, so that a small write does not wait behind a large one for room that it does not need.
+            // The second too, so that a small write does not wait behind a large one for capacity that it does not need.
             let mut next = self.waiting.flows().take(2);
             let Some((flow, _)) = next.find(|(_, cost)| self.capacity.try_take(*cost)) else {
                 return;
@@ -167,7 +167,7 @@ impl<C: Capacity> Gate<C> {
     }
 }
 
-/// A place in the queue. Dropping it leaves the queue, or returns the room of an admission that was not noticed.
+/// A place in the queue. Dropping it leaves the queue, or releases the permit of an admission that was not noticed.
 struct Ticket<'a, C: Capacity> {
     gate: &'a Gate<C>,
     place: (FlowKey, u64),
@@ -189,7 +189,7 @@ impl<C: Capacity> Drop for Ticket<'_, C> {
     }
 }
 
-/// The room of an admitted request, returned on drop.
+/// The capacity that an admitted request holds, released on drop.
 pub(crate) struct Permit<C: Capacity> {
     state: Arc<Mutex<State<C>>>,
     cost: u64,
@@ -198,7 +198,7 @@ pub(crate) struct Permit<C: Capacity> {
 }
 
 impl<C: Capacity> Permit<C> {
-    /// Returns the room, and lets the capacity learn from the time that the request took.
+    /// Releases the permit, and lets the capacity learn from the time that the request took.
     pub(crate) fn succeed(mut self) {
         self.has_succeeded = true;
     }
