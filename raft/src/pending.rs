@@ -265,6 +265,10 @@ impl PendingProposals {
         self.slots.clear();
     }
 
+    /// Advances the low mark to the oldest command that has neither an outcome nor an error.
+    ///
+    /// Apply drops every command below the mark. A command that the mark had passed too early could never
+    /// take effect, however often it was resent.
     fn drop_answered(&mut self) {
         while self.slots.front().is_some_and(|slot| slot.answer.is_none()) {
             self.slots.pop_front();

@@ -160,6 +160,8 @@ impl Forwarder {
         stopwatch: Option<Stopwatch>,
     ) -> Result<Outcome, ProposeError> {
         let since = Instant::now();
+        // Until the session has begun, an id could repeat one of an earlier process. Apply would then drop
+        // this command as a duplicate.
         if !*self.is_open.borrow() {
             let mut is_open = self.is_open.subscribe();
             let opened = async { is_open.wait_for(|is_open| *is_open).await.is_ok() };
@@ -193,6 +195,8 @@ impl Forwarder {
             {
                 bytes = compressed;
             }
+            // The id is taken and the command is queued under one lock. Two commands could otherwise get the
+            // same id, and one caller would receive the other's outcome.
             let (id, low) = pending.next_id();
             codec::set_id(&mut bytes, id, low);
             pending.push(bytes.freeze(), reads, since, stopwatch)
@@ -267,7 +271,10 @@ impl Forwarder {
         }
     }
 
-    /// Whatever was sent may be lost.
+    /// Queues all requests without an outcome again, because the previous leader or connection may have lost
+    /// them.
+    ///
+    /// A command may also have been committed. It keeps its id, so that apply drops the second copy.
     fn begin_again(&self) {
         self.pending.lock().resend_all();
         self.reads.lock().abandon_rounds();
@@ -285,7 +292,7 @@ impl Forwarder {
         }
     }
 
-    /// This member leads.
+    /// Hands the requests to this member's own leader tasks, until the leadership changes.
     async fn serve_as_leader(&self, watched: &mut Watched, sweep: &mut tokio::time::Interval) {
         let mut rounds = FuturesUnordered::new();
         let mut answers = FuturesUnordered::new();
@@ -320,7 +327,7 @@ impl Forwarder {
         }
     }
 
-    /// Another member leads.
+    /// Sends the requests to another member that leads, until the leadership changes or the connection fails.
     async fn serve_as_follower(
         &self,
         leadership: Leadership,

@@ -124,6 +124,8 @@ impl Batcher {
     /// Drops the queued commands after a loss of the leadership. Their origins send them to the next leader.
     fn clear(&self) {
         let mut accepted = self.accepted.lock();
+        // The ids are discarded with their commands. If an id remained, the resent command would be dropped
+        // as a copy of one that is no longer queued.
         *accepted = None;
         self.queue.lock().clear();
     }

@@ -73,11 +73,13 @@ struct Queue {
     subscriber: Option<mpsc::Sender<Frame>>,
     has_received: bool,
     has_ended_silent: bool,
-    /// Number of keepalive ticks so far.
+    /// Number of keepalive ticks so far. The session measures all ages in these ticks.
     ticks: u64,
-    /// The newest of those ticks before which bytes had arrived.
+    /// The value of `ticks` at the end of the newest interval in which bytes arrived. It shows how recently
+    /// the link has worked.
     heard_at: u64,
-    /// Number of those ticks before which bytes had arrived.
+    /// Number of intervals between two ticks in which bytes arrived. It shows for how long the link has
+    /// worked, which distinguishes a narrow link from one that was down.
     heard_ticks: u64,
 }
 
@@ -85,7 +87,7 @@ struct Owed {
     /// The kind of the response.
     kind: Kind,
     bytes: usize,
-    /// The number of keepalive ticks when the request was queued.
+    /// The value of [`Queue::ticks`] when the request was queued.
     queued_at: u64,
     /// The value of [`Queue::heard_ticks`] when the request was queued.
     heard_ticks_before: u64,
@@ -93,6 +95,7 @@ struct Owed {
 }
 
 impl Queue {
+    /// Counts one keepalive tick. `is_quiet` means that no byte has arrived since the previous tick.
     fn tick(&mut self, is_quiet: bool) {
         self.ticks += 1;
         if !is_quiet {
@@ -327,8 +330,11 @@ impl Session {
         let (mut seen, mut quiet_ticks) = (0, 0_u32);
         loop {
             ticks.tick().await;
-            let is_quiet = std::mem::replace(&mut seen, received.get()) == seen;
+            let total = received.get();
+            let is_quiet = total == seen;
+            seen = total;
             self.queue.lock().tick(is_quiet);
+            // A quiet interval counts towards silence only if the peer owes a frame.
             quiet_ticks = if is_quiet && self.probe(has_keepalives) {
                 quiet_ticks.saturating_add(1)
             } else {

@@ -45,7 +45,9 @@ impl SessionStart {
             }
         }
         let session = self.incarnation.max(self.store.newest_session(self.id) + 1);
-        // The log thread reports its own failure.
+        // The number must be durable before a command carries it. After a crash, the next process could
+        // otherwise choose the same number while that command is still uncommitted. The log thread reports
+        // its own failure.
         if session == self.incarnation || self.log.save_incarnation(session).await.is_ok() {
             self.forwarder.begin_session(session);
         }

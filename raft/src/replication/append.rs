@@ -99,6 +99,8 @@ impl PeerClient {
                 // The response must lie within the request, as openraft asserts.
                 return Ok(Some(last.log_id()).min(matching));
             }
+            // Responses are matched to appends by their order alone. The new stream must begin with none in
+            // flight, or it would take an earlier stream's response for that of its own append.
             if self.in_flight.is_empty() {
                 break;
             }
@@ -158,6 +160,8 @@ impl PeerClient {
 async fn next_response(in_flight: &mut VecDeque<Response>, deadline: Instant) -> io::Result<Frame> {
     let oldest = in_flight.front_mut().ok_or_else(ended)?;
     let response = timeout_at(deadline, oldest).await.map_err(|_| stalled())?;
+    // An append leaves the queue only after the wait. A timeout or a cancellation would otherwise lose its
+    // response.
     in_flight.pop_front();
     response.map_err(|_| ended())
 }
