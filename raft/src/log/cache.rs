@@ -77,6 +77,7 @@ impl LogCache {
     }
 
     /// Evicts the oldest entries while the cache exceeds its budget, except those that are not yet durable.
+    /// The cache may hold the only readable copy of those.
     pub(super) fn trim(&mut self) {
         while self.cache_bytes > self.cache_bytes_max
             && self

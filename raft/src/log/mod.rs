@@ -360,7 +360,8 @@ impl LogStorage {
         if truncations == cuts.0 && (purged == cuts.1 || purged.is_some_and(|purged| purged.index() < from)) {
             return read;
         }
-        // What was read may not be in the log any more.
+        // A truncation or a purge has overlapped the read. Its result may hold a former leader's entries,
+        // which must be neither replicated nor applied.
         self.read(from, to, bytes)
     }
 }
@@ -430,6 +431,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        // Reads are confirmed against `vote_state`, so it gets the vote first. This member could otherwise
+        // confirm a read for a leader that it has already voted to replace.
         self.shared.vote_state.votes(*vote);
         let (done, wait) = oneshot::channel();
         let work = Work::Vote(encode_vote(vote), done);
@@ -439,6 +442,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             // shares the fsync of the leader's first entry, which saves two fsyncs in a row at every election.
             self.shared.queue.waiting.lock().work.push_back(work);
         } else {
+            // The caller waits for the fsync. A member that lost its vote in a crash could vote twice in one
+            // term, which can elect two leaders.
             self.shared.queue.push(work);
             // Mutant: the candidate hears of a vote that a crash would take back.
             if !mutant!("vote-before-fsync") {
@@ -510,6 +515,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
+        // This call need not wait for the disk. The log thread works in order, so the truncation is durable
+        // before any entry that replaces the truncated ones is acknowledged.
         self.shared.cache.lock().truncate_after(last_log_id);
         self.shared
             .vote_state
@@ -523,6 +530,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         self.shared.watermarks.purging(log_id.index());
         self.shared.cache.lock().purge(log_id);
+        // This purge needs no fsync. If a crash undoes it, the log only keeps entries that the database has
+        // too.
         self.shared.queue.push(Work::Purge(position(&log_id), None));
         Ok(())
     }

@@ -392,8 +392,11 @@ impl Wal {
         if sync {
             self.active.sync()?;
             done(FlushStep::Synced);
+            // Only a synced purge releases segments. If a crash undid the purge after a segment was recycled,
+            // the log would lack entries that it claims to have.
             self.purged_durably = self.state.purged;
         }
+        // Readers get the locations last, because they read the records from the file.
         self.publish(&operations, locations);
         self.pending = operations;
         self.pending.clear();
@@ -434,6 +437,8 @@ impl Wal {
 
     /// Closes the active segment and starts the next one, large enough for a record of `record_bytes`.
     fn roll(&mut self, record_bytes: usize) -> Result<(), Fault> {
+        // The next header records where this segment ends, and later fsyncs cover only the next file. Without
+        // this fsync, a power loss could leave a gap in the middle of the log.
         self.active.sync()?;
         crate::fail_point!("walBeforeRoll");
         let sectors = Active::sectors_needed(&self.state, record_bytes);
@@ -544,6 +549,8 @@ impl Wal {
         self.disk
             .rename(from, &path)
             .map_err(|error| Fault::io("rename", from, error))?;
+        // The rename must be durable before the file is reused. A crash could otherwise bring back the
+        // segment's name with other content.
         self.sync_directory()?;
         Ok(Some(Spare {
             file: Arc::clone(&front.segment.file),

@@ -73,17 +73,20 @@ impl Writer {
         }
     }
 
+    /// Moves the next group of work from the queue to `items`.
     fn take(&mut self) {
         let mut waiting = self.shared.queue.waiting.lock();
         let count = waiting.work.len().min(GROUP_ITEMS_MAX);
         self.items.extend(waiting.work.drain(..count));
-        // Alone it is not worth a write; entries that it speaks of may still be waiting.
+        // The commit position only shares the write of other work. It also waits until the queue is empty,
+        // because it may name an entry that is still queued. Recovery ignores a position whose entry is
+        // missing.
         if count > 0 && waiting.work.is_empty() {
             self.committed = waiting.committed.take();
         }
     }
 
-    /// Writes and syncs what was taken. Returns whether it was the last.
+    /// Writes and syncs `items`. Returns whether they include the request to stop.
     fn write(&mut self) -> Result<bool, Fault> {
         let mut stop = false;
         for item in self.items.drain(..) {
@@ -100,7 +103,8 @@ impl Writer {
         Ok(stop)
     }
 
-    /// It may be the last one for long, and who looks at a stopped member's log goes by it.
+    /// Writes the commit position of an idle log. No other write may follow for a long time, and the tools
+    /// that read a stopped member's log rely on this position.
     fn write_committed_alone(&mut self) -> Result<(), Fault> {
         let committed = self.shared.queue.waiting.lock().committed.take();
         if let Some(committed) = committed {
@@ -215,10 +219,10 @@ fn flush(wal: &mut Wal, sync: bool, shared: &Shared, metrics: &Metrics) -> Resul
     })
 }
 
-/// Who waits for the sync that is being prepared.
+/// The completions that wait for the next fsync, and what that fsync makes durable.
 #[derive(Default)]
 struct GroupOutcome {
-    /// Only the newest completion matters to openraft: it speaks for all before it.
+    /// The callback of the newest append. openraft takes it as the completion of all earlier appends too.
     appended: Option<IOFlushed<TypeConfig>>,
     waiting: Vec<oneshot::Sender<()>>,
     flushed: Option<u64>,
@@ -272,6 +276,10 @@ impl GroupOutcome {
         Ok(())
     }
 
+    /// Flushes the group, and only then reports its work as complete.
+    ///
+    /// A completed append counts towards a quorum. If it were reported before the fsync, a power loss could
+    /// remove a write that a client has seen succeed.
     fn finish(&mut self, wal: &mut Wal, shared: &Shared, metrics: &Metrics) -> Result<(), Fault> {
         fail_point!("raftBeforeSave");
         flush(wal, self.needs_sync, shared, metrics)?;
@@ -280,6 +288,9 @@ impl GroupOutcome {
         if let Some(index) = self.flushed.take() {
             let mut cache = shared.cache.lock();
             cache.progress = cache.progress.max(self.newest);
+            // If a truncation is still queued, `index` may name a new entry that only the cache holds.
+            // Marking that entry as durable would allow its eviction, and readers would get the truncated
+            // entry from the WAL.
             if cache.truncations == self.truncations {
                 cache.flushed = cache.flushed.max(Some(index));
                 cache.trim();
@@ -294,7 +305,7 @@ impl GroupOutcome {
             // The caller may have given up; the write stands.
             let _ = done.send(());
         }
-        // Only now: zeros for the next segments take as long as what was written, and nobody waits for them.
+        // Spare segments are prepared last, so that their I/O does not delay this group's completions.
         wal.keep_up()
     }
 
