@@ -347,7 +347,10 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Tells everybody who waits for apply where it stands.
+    /// Publishes the applied position to reads, watchers and the storage thread.
+    ///
+    /// The store must have the entries already. A linearizable read proceeds as soon as it sees its index
+    /// here, and would otherwise miss an acknowledged write.
     fn publish(&mut self) {
         let store = self.store();
         let (applied, reader) = (store.applied(), store.reader());
@@ -379,7 +382,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// The fault ends the member; openraft hears of it too, and stops its core.
+    /// Raises `fault`, which ends the member, and returns the error that stops openraft's core. Skipping the
+    /// failed work instead would make this member's state differ from its peers'.
     fn stop(&self, fault: Fault) -> io::Error {
         let error = io::Error::other(fault.to_string());
         self.fault.raise(fault);

@@ -173,6 +173,8 @@ impl StateMachine {
         {
             self.keep_database(own).await?;
         }
+        // The announcement is durable before the database is replaced. After a crash, recovery could
+        // otherwise take a log that ends before the database for one that has lost segments.
         if let Some(upto) = announced {
             self.log.announce(upto).await?;
         }
@@ -207,7 +209,8 @@ impl StateMachine {
             Blocked::Interrupted(_) => io::Error::other(format!("snapshot installation: {blocked}")),
         })?;
         if let Some(upto) = store.applied() {
-            // Before anything is applied on top: until the log knows, only the announcement explains the database.
+            // The log is purged only now, because the old database needed its entries. The purge must also
+            // precede the next apply, because the announcement explains only a database at exactly `upto`.
             self.log.begin_after(upto).await?;
         }
         cover!("snapshot_installed");

@@ -375,6 +375,8 @@ impl Store {
         batch: DecodedBatch,
         sink: &mut dyn ApplySink,
     ) -> Result<(), Fault> {
+        // The entry lock keeps the checkpointer out while the state lock is released. A checkpoint would
+        // otherwise store a part of this entry under the position of the previous one.
         let entry = self.shared.entry.lock();
         let is_long = batch.is_long();
         let mut proposals = batch.proposals.into_iter();
@@ -416,8 +418,9 @@ impl Store {
             }
             self.shared.copy_switches(&state);
             self.shared.projected_size.applied(&state);
-            // The ring follows the state without a gap even for a reader that sees the one before the other: both
-            // are only ever asked "what is there from revision r on".
+            // Outcomes are delivered only after the state has changed, so a client can read its own write.
+            // A watcher can see a revision in the state before the ring has it. It misses no event, because
+            // it always requests the events from a given revision on.
             state.unlock();
             let feed = &self.shared.feed;
             for effect in self.effects.drain(..) {

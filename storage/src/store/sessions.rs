@@ -27,6 +27,8 @@ impl Sessions {
     /// an earlier session. `low` is the lowest sequence number for which its origin still awaits an outcome.
     pub(crate) fn admit(&mut self, id: CommandId, low: u64) -> bool {
         let session = self.by_origin.entry(id.origin).or_default();
+        // Only the newest session's sequence numbers are kept. A command of an earlier session may have been
+        // applied already, and the process that waited for it has ended.
         if id.session < session.session {
             return false;
         }
@@ -36,6 +38,8 @@ impl Sessions {
                 ..Session::default()
             };
         }
+        // The origin no longer waits for the commands below `low`. They all count as applied from here on, so
+        // a late copy is dropped although its number is no longer stored.
         session.forget_below(low);
         session.admit(id.seq)
     }

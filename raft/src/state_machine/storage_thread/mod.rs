@@ -304,6 +304,8 @@ impl Writer {
         plan: Plan,
         began: Instant,
     ) -> Result<CheckpointStep, Fault> {
+        // Recovery uses this index to detect lost segments. It must be the log's durable end, because a later
+        // index would make an ordinary power loss look like such a loss.
         checkpointer.log_ends(self.log.flushed());
         if self.shared.frees_pages.swap(false, Ordering::Relaxed) {
             checkpointer.free_pages();
@@ -359,6 +361,8 @@ impl Writer {
                 return wait;
             }
             (inbox.dirty, inbox.commit) = (false, false);
+            // The waiting callers are taken before the step captures the state. A caller that arrives later
+            // waits for the next step, because this one may lack entries that it needs to be durable.
             (demand, std::mem::take(&mut inbox.checkpoints))
         };
         match self.write(demand) {

@@ -86,6 +86,8 @@ impl Checkpointer {
         let Some(compaction) = &mut self.compaction else {
             return Ok(dead);
         };
+        // The scan reads rows from the database. It would miss those up to the target that are only in
+        // memory.
         if captured.written < compaction.target {
             return Ok(dead);
         }

@@ -232,6 +232,8 @@ impl Checkpointer {
         let applied = captured.batch.meta.applied;
         let stands = Some((applied, self.fully_compacted()));
         let is_new = stands != self.written || !dead.deletes.is_empty();
+        // A durable step must commit even without new rows if an earlier commit was not synced. It would
+        // otherwise report a position that a crash can undo, and the log would be purged up to there.
         if is_new || (durable && (self.unsynced || self.space_steps > 0)) {
             if let Some(verification) = &mut self.unchecked {
                 verification.before_commit(&captured.tables, &dead.deletes)?;
@@ -257,6 +259,8 @@ impl Checkpointer {
         let compaction_waits = dead.waiting.is_some();
         *self.shared.pins.waiting.lock() = dead.waiting;
         self.review_tombstones(&captured);
+        // This must follow the commit, because it lets the overlay evict the captured rows. A read would
+        // otherwise find them neither in memory nor in the database.
         let current = self.settle(&captured, dead, durable);
         let is_compacting = self.passed < captured.batch.meta.compact_scheduled;
         if let Some(moment) = captured.moment.take()
@@ -270,6 +274,8 @@ impl Checkpointer {
         }
         self.note_index_files();
         Ok(CheckpointStep {
+            // If a snapshot has replaced the state, this step has written to a database that is no longer
+            // used.
             durable: if durable && current { applied } else { None },
             unsynced_bytes: self.unsynced_bytes,
             unsynced_file_bytes: captured.tables.unsynced_bytes(),
@@ -377,6 +383,8 @@ impl Checkpointer {
             self.unchecked = None;
             self.rewrite = None;
         }
+        // The rows, the leases and the position are captured under one lock, and written in one transaction.
+        // Recovery replays the log from that position, so any mismatch would lose or repeat a change.
         let written = state.overlay.written();
         let rows = state.overlay.from(Revision::new(written + 1, 0));
         let mut batch = WriteBatch {
@@ -436,6 +444,8 @@ impl Checkpointer {
                 return false;
             }
             for (key, tombstone) in dead_keys {
+                // The key may have been created again since its tombstone. Removing it then would lose a live
+                // key.
                 let newest = state.index.get(key);
                 if newest.is_some_and(|newest| newest.modified == *tombstone) {
                     state.index.remove(key);
