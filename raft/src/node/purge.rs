@@ -164,6 +164,7 @@ pub(super) async fn purge_log(
                 false
             }
         };
+        // Without a durable checkpoint, the log is this member's only durable copy of its entries.
         let Some(at) = *durable.borrow_and_update() else {
             continue;
         };
@@ -184,6 +185,8 @@ pub(super) async fn purge_log(
         let idle_bytes = is_idle.then(|| store.tables().encoding_state().disk_bytes);
         let beyond_bytes =
             |needed_after| retention.beyond_bytes(&log, database_bytes, idle_bytes, needed_after);
+        // Each bound below is the newest index to purge, and `None` purges nothing. `None` is less than any
+        // index, so `min` purges what both bounds allow, and `max` what either demands.
         let by_count = if retention.ignores_count(database_bytes) {
             None
         } else {
@@ -213,6 +216,8 @@ pub(super) async fn purge_log(
         } else {
             None
         };
+        // No limit may purge beyond the checkpoint, even on a full disk. Recovery replays the entries after
+        // it. `by_count` is derived from the checkpoint, so only `by_bytes` needs the bound.
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
         let upto = upto.filter(|index| Some(*index) > purged);
         if !is_due && upto.is_none() {

@@ -36,10 +36,15 @@ pub(super) fn shrink_log(
     );
     // This deletes what is purged already, so that the record of a further purge finds space.
     wal.limit_files(limit.file_bytes)?;
-    let covered = checkpoint.filter(|at| reader.position_of(at.index) == Some(*at));
+    // The checkpoint covers the log's entries only if the log has its position, with the same term.
+    let Some(covered) = checkpoint.filter(|at| reader.position_of(at.index) == Some(*at)) else {
+        // The log may be the only copy of its entries.
+        return Ok(());
+    };
+    // The replay needs the entries after the checkpoint, however full the disk is.
     let index = reader
         .newest_beyond_bytes(limit.retained_bytes)
-        .min(covered.map(|at| at.index));
+        .map(|index| index.min(covered.index));
     if let Some(upto) = index.and_then(|index| reader.position_of(index)) {
         tracing::warn!(
             free_bytes = volume.free_bytes,

@@ -110,8 +110,9 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
             .map_err(|source| Fault::io("create directory", directory, source))?;
     }
     snapshot::remove_leftovers(disk.as_ref(), snapshots)?;
-    // A received database may have got its name without a sync. What follows relies on it. Simulation seed 832761: the log was
-    // purged for it, and the power went.
+    // The previous process may have renamed a received database without syncing the directory. Recovery may
+    // purge the log for that database. A power loss would then bring back the old database without its
+    // entries.
     disk.sync_directory(snapshots)
         .map_err(|source| Fault::io("sync directory", snapshots, source))?;
     let has_database = Tables::try_exists(disk.as_ref(), &database)?;
@@ -140,7 +141,8 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
     }
     let open_log = || Wal::open_growing(disk.clone(), options.clone(), !has_log);
     let began = Instant::now();
-    // An existing log is read meanwhile. A new one is created only once the database has been accepted.
+    // An existing log is read concurrently. A new log is created only once the database has been accepted, or
+    // the next startup would no longer notice that the log was missing.
     let open_store = || Store::open(disk.clone(), store_options);
     let (store, log) = environment.executor.both(open_store, || has_log.then(open_log));
     let store = store?;
@@ -156,6 +158,9 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
         ));
     }
     let (mut wal, mut recovered) = log.unwrap_or_else(open_log)?;
+    // A log may end before the database in two cases: it has announced that snapshot, or it has lost only
+    // entries that were never synced. Otherwise it may have lost acknowledged entries and votes, and this
+    // member could help to elect a leader that lacks a committed write.
     if let Some(upto) = store.applied()
         && recovered.last < Some(upto)
         && (recovered.committed == Some(upto) || has_all_it_held(&recovered, &store))
@@ -181,6 +186,7 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
         kelson_storage::cover!("start_replays_entries");
     }
     full_disk::shrink_log(&*disk, &options, &mut wal, &mut recovered, store.applied())?;
+    // A member that has only voted is not new either, because it has already taken part in a cluster.
     let is_new = recovered.last.is_none() && recovered.vote.is_none() && store.applied().is_none();
     Ok(Opened {
         wal,
@@ -239,18 +245,19 @@ fn log_opening(opening: &Opening, took: Duration) {
     tracing::info!(keys, rows, from_index_file, ?took, "opened the database");
 }
 
-/// Whether the log still has all that was on disk when the database was written. The others may have committed what
-/// this member had not synced, and so never acknowledged: it is applied, and durable in the database first when the
-/// power goes at that moment.
+/// Whether the log still has every entry that was durable when the checkpoint was written.
+///
+/// The database can be ahead of such a log. A quorum can commit an entry that this member has not synced, and
+/// this member can checkpoint it just before a power loss. It has never acknowledged that entry.
 fn has_all_it_held(recovered: &Recovered, store: &Store) -> bool {
     recovered.last.map_or(0, |last| last.index) >= store.log_end()
 }
 
-/// Lets a log that ends before the database go on after it. What the log holds is below that state, or was never
-/// committed. Either a snapshot had replaced the database and the log had only heard of its coming, or see
-/// [`has_all_it_held`].
+/// Empties a log that ends before the database, so that its next entry follows `upto`. Each discarded entry
+/// is either reflected in the database or was never committed.
 fn follow(wal: &mut Wal, recovered: &mut Recovered, upto: LogPosition) -> Result<(), Fault> {
     tracing::info!(end = ?recovered.last, state = ?upto, "the database is ahead of the log; the log resumes at its position");
+    // The purge alone would keep a former leader's uncommitted entries at indexes above `upto`.
     wal.truncate_after(recovered.purged)?;
     wal.purge(upto)?;
     wal.flush(true)?;
