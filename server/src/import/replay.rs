@@ -149,12 +149,17 @@ impl Replay {
 
     /// Makes the store durable, with an index file that lets it open quickly.
     pub(crate) fn checkpoint(&mut self) -> Result<(), Fault> {
+        // This step alone makes the data durable. The rest of the function only shortens the next opening.
         let age = self.checkpointer.step(true)?.index_file;
-        if age.void || age.behind > INDEX_FILE_LAG_ROWS + age.keys / 10 {
+        let needs_index_file = age.void || age.behind > INDEX_FILE_LAG_ROWS + age.keys / 10;
+        if needs_index_file {
+            // The first call only requests the file. A durable step begins it, so that the file is never
+            // ahead of the database. No storage thread runs here, so the third call writes all its parts.
             self.checkpointer.write_index_file();
             self.checkpointer.step(true)?;
             self.checkpointer.finish_index_file();
         }
+        // A step does not return the failure of an index file.
         self.checkpointer.take_index_file_failure().map_or(Ok(()), Err)
     }
 
@@ -162,6 +167,7 @@ impl Replay {
     pub(crate) fn start_cluster(mut self, start: Import) -> Result<(u64, u64), Fault> {
         let digest = self.update_digest()?;
         self.store.start_cluster(start, digest);
+        // The position may be unchanged, so the old checkpointer could see nothing new and skip the members.
         self.checkpointer = self.store.checkpointer();
         self.checkpoint()?;
         Ok((digest.value(), self.store.rolling_hash()))

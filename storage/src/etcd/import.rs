@@ -67,6 +67,8 @@ pub fn import_snapshot(
     build(source, disk, path, import, true, progress)
 }
 
+/// Copies the rows of `source`, applies the rollback and the bump that `import` requests, and writes the
+/// state record. `is_snapshot` selects the behavior of [`import_snapshot`].
 fn build(
     source: &Database,
     disk: Arc<dyn Disk>,
@@ -77,6 +79,7 @@ fn build(
 ) -> Result<Imported, Fault> {
     let header = source.header();
     let to_revision = import.rewrite.and_then(|rewrite| rewrite.to_revision);
+    // A rollback below the compact revision would silently lack the values that the compaction has deleted.
     let oldest = header.compacted.unwrap_or(0).max(1);
     if let Some(revision) = to_revision.filter(|revision| *revision < oldest) {
         return Err(source.unusable(format!(
@@ -99,13 +102,19 @@ fn build(
                 .add(revision, &kv, change.encoded.clone())?
                 .map_err(|what| changes.damaged(format!("row {revision} {what}")))?;
         } else if let Some(lease) = builder.lease_of(kv.key) {
+            // The rollback drops this change, so the key keeps its earlier lease. That lease may have ended
+            // since. `add_missing_leases` would then give it the maximum TTL, and the key would never expire.
             leases.entry(lease).or_insert(ROLLED_BACK_LEASE_TTL_SECONDS);
         }
         progress(changes.bytes_read());
     }
+    // etcd's `--bump-revision` leaves an empty row, and compacts at its revision. An empty row above the
+    // compact revision, or without any compaction, is therefore corrupt.
     if changes.bump_row() > header.compacted {
         return Err(changes.damaged("a row above the compact revision is empty"));
     }
+    // `newest` includes the changes that a rollback drops. Clients may have seen their revisions, so the bump
+    // must start above them.
     let newest = changes.newest().max(oldest);
     if let Some(revision) = to_revision.filter(|revision| *revision > builder.revision()) {
         return Err(source.unusable(format!(
@@ -119,14 +128,17 @@ fn build(
             .filter(|bumped| (newest + 1..=COUNTER_MAX).contains(bumped));
         let bumped =
             bumped.ok_or_else(|| source.unusable(format!("revision {newest} cannot be raised by {bump}")))?;
+        // The compaction makes every watcher of the former history fail, so that its client lists again.
         builder.compact_at(bumped);
         bump_row = Some(bumped);
     }
     let rolled_back_leases = (leases.len() - granted) as u64;
+    // Recovery refuses a database in which a key refers to a missing lease.
+    let missing_leases = add_missing_leases(&builder, &mut leases);
     let imported = Imported {
         revision: builder.revision(),
         keys: builder.keys(),
-        missing_leases: add_missing_leases(&builder, &mut leases),
+        missing_leases,
         leases: leases.len() as u64,
         alarms: header.alarms.len() as u64,
         rolled_back_leases,

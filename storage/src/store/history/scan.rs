@@ -29,7 +29,8 @@ impl StoreReader {
         }
         let mut rows = self.shared.rows_from(Revision::new(from, 0), bytes)?;
         self.complete_last_revision(&mut rows)?;
-        // Only now: a compaction may have deleted rows while they were read.
+        // The check is repeated after the read, because a compaction may have deleted rows meanwhile. The
+        // watcher would miss their events without an error.
         let compacted = self.compacted();
         if compacted > Some(from) {
             return Err(Rejected::Compacted.into());
@@ -46,7 +47,10 @@ impl StoreReader {
 
     /// Makes `rows` end with a complete revision: drops a partial last one, or completes it if it is the only
     /// one.
+    ///
+    /// The watcher continues at the next main revision, so it would never receive the rest of a partial one.
     fn complete_last_revision(&self, rows: &mut Vec<(Revision, Arc<Row>)>) -> Result<(), Fault> {
+        // The first read fetches as little as possible, because one row shows whether the revision continues.
         let mut step_bytes = 0;
         while let Some((last, _)) = rows.last() {
             let last = *last;
@@ -63,10 +67,14 @@ impl StoreReader {
             {
                 return Ok(());
             }
-            if rows[0].0.main != last.main {
+            let has_earlier_revision = rows[0].0.main != last.main;
+            if has_earlier_revision {
+                // The next batch reads the partial revision from its beginning.
                 rows.retain(|(revision, _)| revision.main != last.main);
                 return Ok(());
             }
+            // The only revision must be completed, even beyond the byte limit. An empty batch would mean that
+            // no events are left, and the watcher would skip to the present.
             rows.extend(
                 rest.into_iter()
                     .take_while(|(revision, _)| revision.main == last.main),
