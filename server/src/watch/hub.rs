@@ -399,6 +399,7 @@ impl Hub {
             "a synced watcher cannot need revision {floor}"
         );
         let watcher = self.watchers.at_mut(slot);
+        debug_assert_eq!(watcher.place, Place::Ended, "a watcher is in two groups");
         watcher.place = Place::Synced { floor };
         self.synced.insert(&watcher.range, slot);
     }

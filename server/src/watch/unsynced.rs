@@ -35,6 +35,7 @@ impl Hub {
     /// Marks a watcher that is in no group as unsynced. It needs history from revision `position` on.
     pub(super) fn mark_unsynced(&mut self, slot: Slot, position: u64) {
         let watcher = self.watchers.at_mut(slot);
+        debug_assert_eq!(watcher.place, Place::Ended, "a watcher is in two groups");
         let rank = self.schedule.join(watcher.stream, slot);
         watcher.place = Place::Unsynced { position, rank };
         self.unsynced.insert((position, slot));

@@ -286,12 +286,15 @@ impl Checkpoint<'_> {
             ..Opening::default()
         };
         let mut newest = 0;
+        let (mut live_keys, mut live_bytes) = (0_u64, 0_u64);
         let mut missing_lease = None;
         index.view().for_each(&[], None, |key, meta| {
             opening.keys += 1;
             if meta.live {
                 hash.replace_key(key, None, Some(meta));
                 newest = newest.max(meta.modified.main);
+                live_keys += 1;
+                live_bytes += u64::from(meta.bytes);
                 if !leases.move_key(key, 0, meta.lease) {
                     missing_lease = Some(meta.lease);
                     return ControlFlow::Break(());
@@ -308,6 +311,11 @@ impl Checkpoint<'_> {
                 "the rows do not match the checkpoint's hash".into(),
             ));
         }
+        debug_assert_eq!(
+            (index.len_live(), index.view().bytes(&[], None)),
+            (live_keys, live_bytes),
+            "the totals of the index differ from those of its keys"
+        );
         Ok(Rebuilt {
             index,
             history: rows.history,

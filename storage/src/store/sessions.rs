@@ -41,7 +41,9 @@ impl Sessions {
         // The origin no longer waits for the commands below `low`. They all count as applied from here on, so
         // a late copy is dropped although its number is no longer stored.
         session.forget_below(low);
-        session.admit(id.seq)
+        let is_admitted = session.admit(id.seq);
+        debug_assert!(!self.would_admit(id), "command {id:?} could be applied again");
+        is_admitted
     }
 
     /// Whether [`Sessions::admit`] would accept command `id` now.

@@ -461,6 +461,7 @@ impl Wal {
         let segment = Arc::clone(&next.segment);
         self.table.lock().segments.insert(segment.number, segment);
         let full = std::mem::replace(&mut self.active, next);
+        debug_assert!(full.is_synced(), "a segment was closed without an fsync");
         self.closed.push_back(Closed {
             bytes: full.bytes(),
             segment: full.segment,

@@ -281,6 +281,10 @@ impl GroupOutcome {
     /// A completed append counts towards a quorum. If it were reported before the fsync, a power loss could
     /// remove a write that a client has seen succeed.
     fn finish(&mut self, wal: &mut Wal, shared: &Shared, metrics: &Metrics) -> Result<(), Fault> {
+        debug_assert!(
+            self.needs_sync || (self.appended.is_none() && self.waiting.is_empty()),
+            "work would be acknowledged without an fsync"
+        );
         fail_point!("raftBeforeSave");
         flush(wal, self.needs_sync, shared, metrics)?;
         self.needs_sync = false;

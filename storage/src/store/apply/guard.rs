@@ -91,6 +91,10 @@ impl<'a> Applying<'a> {
         if !self.is_long {
             return work();
         }
+        debug_assert!(
+            self.state.events.is_empty() || self.state.settled_root.is_some(),
+            "readers would see a part of a revision"
+        );
         // A compaction can remove keys meanwhile.
         self.state.key_hints = KeyHints::default();
         MutexGuard::unlocked_fair(&mut self.state, work)

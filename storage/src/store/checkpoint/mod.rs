@@ -253,6 +253,7 @@ impl Checkpointer {
             self.unsynced_bytes += rows.map(|(_, row)| row.kv.len() as u64).sum::<u64>();
         }
         if durable {
+            debug_assert!(!self.unsynced, "a durable step has left a commit unsynced");
             self.unsynced_bytes = 0;
         }
         self.space_is_free = captured.tables.give_back_space()?;
