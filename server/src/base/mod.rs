@@ -1,5 +1,5 @@
 //! What depends on no other part of the server: sockets, threads and descriptors, keys and secrets, the versions,
-//! the wall clock, and the differences between operating systems.
+//! the wall clock, the kinds of problem, and the differences between operating systems.
 
 pub(crate) mod blocking;
 pub(crate) mod clock;
@@ -11,6 +11,7 @@ pub(crate) mod key_text;
 pub(crate) mod list;
 pub(crate) mod pem;
 pub(crate) mod platform;
+pub(crate) mod problem_kind;
 pub(crate) mod runtime;
 pub(crate) mod secret;
 pub(crate) mod socket;

@@ -4,6 +4,7 @@
 use kelson_storage::disk::DiskSpace;
 
 use super::ServiceContext;
+use crate::base::problem_kind::ProblemKind;
 use crate::rpc::errors::{ClientError, Code};
 
 const MIB: u64 = 1 << 20;
@@ -14,9 +15,8 @@ const INODES_MIN: u64 = 100;
 /// One thing that is wrong with a volume.
 pub(crate) struct Warning {
     /// The kind of the problem in the status report.
-    pub(crate) kind: &'static str,
+    pub(crate) kind: ProblemKind,
     pub(crate) symptom: String,
-    pub(crate) remedy: &'static str,
 }
 
 /// Returns what is wrong with the `volumes` of the database and of the log.
@@ -37,9 +37,8 @@ pub(crate) fn warnings(volumes: [Option<DiskSpace>; 2], quota_bytes: Option<u64>
         if data.total_bytes < needed / 10 * 9 {
             let [size, quota, needed] = [data.total_bytes, quota, needed].map(|bytes| bytes.div_ceil(MIB));
             warnings.push(Warning {
-                kind: "small_volume",
+                kind: ProblemKind::SmallVolume,
                 symptom: format!("The data volume has {size} MiB, but a quota of {quota} MiB needs {needed} MiB of disk space."),
-                remedy: "Enlarge the volume, or lower --quota-backend-bytes.",
             });
         }
     }
@@ -49,11 +48,10 @@ pub(crate) fn warnings(volumes: [Option<DiskSpace>; 2], quota_bytes: Option<u64>
         .filter_map(|(volume, name)| Some((volume?.free_inodes?, name)));
     if let Some((free, name)) = inodes.min().filter(|(free, _)| *free < INODES_MIN) {
         warnings.push(Warning {
-            kind: "few_inodes",
+            kind: ProblemKind::FewInodes,
             symptom: format!(
                 "The {name} volume has {free} free inodes, and the member stops when it cannot create a file."
             ),
-            remedy: "Delete other files on that volume.",
         });
     }
     warnings
@@ -71,9 +69,10 @@ pub(super) fn check_files(context: &ServiceContext) -> Result<(), ClientError> {
 }
 
 /// Logs the present warnings whose kinds are not in `logged`, and leaves the present kinds there.
-pub(super) fn log_new_warnings(context: &ServiceContext, logged: &mut Vec<&'static str>) {
+pub(super) fn log_new_warnings(context: &ServiceContext, logged: &mut Vec<ProblemKind>) {
     let warnings = warnings(context.node.volumes(), context.quota_bytes());
-    for Warning { symptom, remedy, .. } in warnings.iter().filter(|warning| !logged.contains(&warning.kind)) {
+    for Warning { kind, symptom } in warnings.iter().filter(|warning| !logged.contains(&warning.kind)) {
+        let remedy = kind.reported_remedy();
         tracing::warn!(symptom, remedy, "a volume may run out of space");
     }
     *logged = warnings.iter().map(|warning| warning.kind).collect();
@@ -96,7 +95,7 @@ mod tests {
             let [data, mut log] = [DiskSpace::new(0, size_mib * MIB); 2];
             (log.device, log.free_inodes) = (log_device, log_inodes);
             let found = warnings([Some(data), Some(log)], quota_mib.map(|mib| mib * MIB));
-            let kinds: String = found.iter().map(|warning| warning.kind).collect();
+            let kinds: String = found.iter().map(|warning| warning.kind.name()).collect();
             assert_eq!(kinds, expected, "{size_mib} {quota_mib:?}");
         }
     }

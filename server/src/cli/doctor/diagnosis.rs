@@ -8,6 +8,7 @@ use super::network::Network;
 use super::sides::{self, Side};
 use super::survey::ClusterReports;
 use super::{checks, clocks, problems, replicas, restart};
+use crate::base::problem_kind::ProblemKind;
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
 pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {
@@ -22,7 +23,7 @@ pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {
     }
     findings.extend(compared);
     // The remedies for single members need a quorum.
-    findings.sort_by_key(|found| found.check != "no_leader" || found.member_id.is_some());
+    findings.sort_by_key(|found| found.check != ProblemKind::NoLeader.name() || found.member_id.is_some());
     findings
 }
 
@@ -83,7 +84,10 @@ fn within<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding> {
         let text = "The cluster has no leader, and serves no writes or linearizable reads.".to_owned();
         let remedy = "Start the members that are down, and check the peer ports between them. No member can be replaced \
                       meanwhile: if half or more are lost for good, see docs/recovery.md#the-quorum-is-lost.";
-        findings.insert(0, Finding::new(Fault, "no_leader", None, text, remedy));
+        findings.insert(
+            0,
+            Finding::new(Fault, ProblemKind::NoLeader.name(), None, text, remedy),
+        );
     } else {
         let unexplained = leaderless
             .by_ref()
@@ -91,7 +95,7 @@ fn within<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding> {
         findings.extend(unexplained.map(|report| {
             let text = format!("Member {} knows no leader.", report.name_of(&report.member_id));
             let remedy = "Run this again, since an election may have just ended. If it lasts, check its link to the leader.";
-            Finding::new(Fault, "no_leader", Some(&report.member_id), text, remedy)
+            Finding::new(Fault, ProblemKind::NoLeader.name(), Some(&report.member_id), text, remedy)
         }));
     }
     findings.extend(problems);

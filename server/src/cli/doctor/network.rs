@@ -8,6 +8,7 @@ use super::cause::Cause;
 use super::finding::Finding;
 use super::finding::Severity::Fault;
 use super::sides::Side;
+use crate::base::problem_kind::ProblemKind;
 use crate::frontend::status_page::report::{Member, Report};
 
 /// Most failed dials that one finding lists.
@@ -177,13 +178,22 @@ impl<'s, 'r> Network<'s, 'r> {
             .iter()
             .all(|(from, to)| !self.failed.contains_key(&(to, from)));
         let (check, state) = if self.down.contains(id) {
-            ("unreachable", "is unreachable".to_owned())
+            (ProblemKind::Unreachable.name(), "is unreachable".to_owned())
         } else if is_one_way && self.dialing.contains(id) && dials.iter().all(|(_, to)| *to == id) {
-            ("one_way_link", format!("runs, but cannot be dialed by {peers}"))
+            (
+                ProblemKind::OneWayLink.name(),
+                format!("runs, but cannot be dialed by {peers}"),
+            )
         } else if is_one_way && dials.iter().all(|(from, _)| *from == id) {
-            ("one_way_link", format!("runs, but cannot dial {peers}"))
+            (
+                ProblemKind::OneWayLink.name(),
+                format!("runs, but cannot dial {peers}"),
+            )
         } else {
-            ("unreachable", format!("runs, but is cut off from {peers}"))
+            (
+                ProblemKind::Unreachable.name(),
+                format!("runs, but is cut off from {peers}"),
+            )
         };
         let text = format!("Member {} {state}: {why}{error}.", head.name_of(id));
         Finding::new(Fault, check, Some(id), text, remedy)
@@ -201,6 +211,6 @@ impl<'s, 'r> Network<'s, 'r> {
             "Links between running members fail, and the fault can be at either end: {}. The cause: {why}{error}.",
             listed.join(", ")
         );
-        Finding::new(Fault, "unreachable", None, text, remedy)
+        Finding::new(Fault, ProblemKind::Unreachable.name(), None, text, remedy)
     }
 }

@@ -4,17 +4,22 @@ use std::collections::BTreeSet;
 
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
+use crate::base::problem_kind::{ProblemKind, QUOTA_ALARM_REMEDY, Severity};
 use crate::frontend::status_page::report::{Problem, ProblemParts, Report};
 
 /// The kinds that only a comparison of the reports puts on the right member.
-const COMPARED: [&str; 3] = ["no_leader", "unreachable", "one_way_link"];
+const COMPARED: [ProblemKind; 3] = [
+    ProblemKind::NoLeader,
+    ProblemKind::Unreachable,
+    ProblemKind::OneWayLink,
+];
 
 /// Returns each problem once. A member's own account wins, because it is the most exact. The members in `cut_off` lag for
 /// that reason.
 pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Finding> {
     let mut all: Vec<_> = (reports.iter())
         .flat_map(|report| report.problems.iter().map(move |problem| (*report, problem)))
-        .filter(|(_, problem)| !COMPARED.contains(&problem.kind.as_str()))
+        .filter(|(_, problem)| !problem.kind().is_some_and(|kind| COMPARED.contains(&kind)))
         .collect();
     let is_own = |report: &Report, problem: &Problem| problem.member_id.as_ref() == Some(&report.member_id);
     all.sort_by_key(|(report, problem)| (!is_own(report, problem), !problem.is_critical));
@@ -22,7 +27,8 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
     for (report, problem) in all {
         // Release 0.2.0 names neither a kind nor a member.
         let member_id = (problem.member_id.as_ref()).or(problem.kind.is_empty().then_some(&report.member_id));
-        let is_explained = problem.kind == "lag" && member_id.is_some_and(|id| cut_off.contains(id));
+        let is_explained =
+            problem.kind() == Some(ProblemKind::Lag) && member_id.is_some_and(|id| cut_off.contains(id));
         let is_new = seen.insert((&problem.kind, member_id, &problem.subject))
             || is_own(report, problem)
             || problem.kind.is_empty();
@@ -35,45 +41,14 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
 
 /// Returns the doctor's finding for a `problem` in `report`. `member_id` is the member at fault.
 fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding {
-    let (is_fault, advice) = match problem.kind.as_str() {
-        "alarm" if problem.parts.as_ref().is_some_and(|parts| parts.remedy.is_some()) => (true, None),
-        "alarm" if problem.text.starts_with("NOSPACE") => (
-            true,
-            Some(
-                "Delete keys and compact; see docs/recovery.md#the-quota-is-used-up. With --compact-near-quota, the leader discards history by itself.",
-            ),
-        ),
-        "prefix_quota" => (
-            false,
-            Some(
-                "Stop the client that fills it and delete its keys, or raise the limit in --quota-prefix-bytes.",
-            ),
-        ),
-        "alarm" => (
-            true,
-            Some(
-                "Remove the cause, and then run `etcdctl alarm disarm`. Replace a member whose data is corrupt.",
-            ),
-        ),
-        "lag" => (true, Some("Check its disk, its CPU and its link to the leader.")),
-        "quota" => (
-            false,
-            Some("Compact, delete keys, or raise --quota-backend-bytes. Puts are refused at 100%."),
-        ),
-        "backup" => (
-            true,
-            Some("Search its log for \"scheduled backup failed\", and check the space in --auto-backup-dir."),
-        ),
-        "archive" => (
-            true,
-            Some("Check --archive-url, its credentials, their permissions and the space there."),
-        ),
-        "slow_watcher" => (
-            false,
-            Some("Find the client with `kelson status`, and make it read faster or watch fewer keys."),
-        ),
-        "slow_disk" | "narrow_link" | "refused_certificate" | "unloadable_certificate" => (true, None),
-        _ => (false, None),
+    let kind = problem.kind();
+    // A kind that only another release knows is advice, unless its member reports it as critical.
+    let is_fault = kind.is_some_and(|kind| kind.severity() != Severity::Advice);
+    let has_remedy = problem.parts.as_ref().is_some_and(|parts| parts.remedy.is_some());
+    let advice = match kind {
+        Some(ProblemKind::Alarm) if has_remedy => None,
+        Some(ProblemKind::Alarm) if problem.text.starts_with("NOSPACE") => Some(QUOTA_ALARM_REMEDY),
+        _ => kind.and_then(ProblemKind::doctors_remedy),
     };
     let name = member_id.map(|id| report.name_of(id));
     let parts = (problem.parts.clone()).unwrap_or_else(|| guess_parts(problem, name, advice.is_some()));

@@ -8,6 +8,7 @@ use super::cause::Cause;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
+use crate::base::problem_kind::ProblemKind;
 use crate::frontend::status_page::report::{FailedDial, Report};
 
 /// A failed test dial, with the report of the member that has made it.
@@ -58,7 +59,8 @@ fn is_explained(side: &Side<'_>, cut_off: &BTreeSet<String>, (from, dial): Failu
     let has_bad_certificate = reports().flat_map(|report| &report.problems).any(|problem| {
         let is_of_an_end = problem.member_id.as_ref().is_some_and(|id| ends.contains(&id));
         is_of_an_end
-            && (problem.kind == "refused_certificate" || problem.kind == "certificate" && problem.is_critical)
+            && (problem.kind() == Some(ProblemKind::RefusedCertificate)
+                || problem.kind() == Some(ProblemKind::Certificate) && problem.is_critical)
     });
     let is_of_tls = matches!(
         Cause::of(&dial.error),

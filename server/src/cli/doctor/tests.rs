@@ -253,6 +253,16 @@ fn a_problem_of_the_cluster_is_reported_once_and_lag_only_without_a_known_cause(
 }
 
 #[test]
+fn a_kind_from_another_release_keeps_its_name_and_severity() {
+    for (is_critical, expected) in [(false, "new_kind"), (true, "new_kind!a")] {
+        let sent =
+            serde_json::json!({"kind": "new_kind", "is_critical": is_critical, "text": "", "member_id": "a"});
+        let problem: Problem = serde_json::from_value(sent).unwrap();
+        assert_eq!(checks(|report| report.problems.push(problem)), expected);
+    }
+}
+
+#[test]
 fn each_threshold_is_reported_once_it_is_reached() {
     let at = |step: u64| {
         checks(|report| {

@@ -18,6 +18,7 @@ use crate::api::services::ServiceContext;
 use crate::archive::member::Task;
 use crate::base::clock::wall_time;
 use crate::base::key_text::{self, bounded, readable};
+use crate::base::problem_kind::ProblemKind;
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::config::prefix_rules::Flaw;
 use crate::config::urls::Url;
@@ -166,7 +167,7 @@ pub(super) async fn report(
         // The user has not set that flag, and the data is deleted anyway.
         report
             .problems
-            .retain(|problem| problem.kind != "unsafe_no_fsync");
+            .retain(|problem| problem.kind() != Some(ProblemKind::UnsafeNoFsync));
     }
     report
 }

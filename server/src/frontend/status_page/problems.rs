@@ -7,6 +7,7 @@ use kelson_storage::disk::DiskSpace;
 use super::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
 use super::units::{bytes, micros, percent, seconds};
 use crate::api::services::{ServiceContext, volumes};
+use crate::base::problem_kind::{ProblemKind, Severity};
 
 /// Share of the quota from which the size is a problem, in percent.
 const QUOTA_PERCENT: u128 = 80;
@@ -30,7 +31,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !has_leader {
         let text = "No leader: this member cannot serve writes or linearizable reads.";
-        problems.push(warning("no_leader", None, text).critical_if(true));
+        problems.push(Problem::new(ProblemKind::NoLeader, None, text));
     }
     problems.extend(report.alarms.iter().map(|raised| alarm(report, raised)));
     for member in &report.members {
@@ -56,18 +57,23 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(report.downgrade.as_ref().map(|version| {
         let text =
             format!("A downgrade to {version} is enabled, and keeps the features of later releases off.");
-        warning("downgrade", None, text).with_remedy(
-            "Once all members run this release and are to stay on it, run `etcdctl downgrade cancel`.",
-        )
+        Problem::new(ProblemKind::Downgrade, None, text)
     }));
     if report.unsafe_no_fsync {
         let text = "The member runs with --unsafe-no-fsync, so a power loss can lose acknowledged writes or corrupt its data.";
-        let problem = warning("unsafe_no_fsync", Some(&report.member_id), text);
-        problems.push(problem.with_remedy("Remove the flag, unless the data is disposable."));
+        problems.push(Problem::new(
+            ProblemKind::UnsafeNoFsync,
+            Some(&report.member_id),
+            text,
+        ));
     }
     if report.watchers.slowest.iter().any(|watcher| watcher.is_blocked) {
         let text = "A watch client does not keep up with its events.";
-        problems.push(warning("slow_watcher", Some(&report.member_id), text));
+        problems.push(Problem::new(
+            ProblemKind::SlowWatcher,
+            Some(&report.member_id),
+            text,
+        ));
     }
     problems.sort_by_key(|problem| !problem.is_critical);
     problems
@@ -77,18 +83,17 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
 pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
     let member_id = Some(report.member_id.as_str());
     let found = volumes::warnings(context.node.volumes(), context.quota_bytes()).into_iter();
-    (report.problems).extend(found.map(|it| warning(it.kind, member_id, it.symptom).with_remedy(it.remedy)));
+    (report.problems).extend(found.map(|it| Problem::new(it.kind, member_id, it.symptom)));
     if let Some(path) = context.node.missing_file() {
         // The stall is only a consequence.
-        (report.problems).retain(|it| it.kind != "stalled_disk" || it.member_id.as_deref() != member_id);
+        (report.problems)
+            .retain(|it| it.kind() != Some(ProblemKind::StalledDisk) || it.member_id.as_deref() != member_id);
         let text = format!(
             "{} was deleted, moved or replaced, so the member refuses writes.",
             path.display()
         );
-        let remedy =
-            "Do not stop the member before you have a snapshot; see docs/recovery.md#files-were-deleted.";
-        let problem = warning("missing_file", member_id, text).with_remedy(remedy);
-        report.problems.insert(0, problem.critical_if(true));
+        let problem = Problem::new(ProblemKind::MissingFile, member_id, text);
+        report.problems.insert(0, problem);
     }
 }
 
@@ -105,35 +110,38 @@ pub(super) fn of_service(context: &ServiceContext, member_id: &str) -> Option<Pr
         seconds(state.since.elapsed().as_secs()),
         state.cause
     );
-    let remedy = "Repair its links or its disk. Meanwhile, point other kinds of client at another member.";
-    Some(warning("unable_to_serve", Some(member_id), text).with_remedy(remedy))
-}
-
-/// Returns a problem that is not critical and has no remedy yet. `member_id` is the member at fault.
-fn warning(kind: &str, member_id: Option<&str>, symptom: impl Into<String>) -> Problem {
-    let symptom = symptom.into();
-    Problem {
-        is_critical: false,
-        text: symptom.clone(),
-        parts: Some(ProblemParts {
-            symptom,
-            remedy: None,
-            names_member: false,
-        }),
-        kind: kind.to_owned(),
-        member_id: member_id.map(str::to_owned),
-        subject: None,
-    }
-}
-
-/// As [`warning`], for a symptom that names the member at fault.
-fn warning_about(kind: &str, member_id: &str, symptom: String) -> Problem {
-    let mut problem = warning(kind, Some(member_id), symptom);
-    problem.parts.get_or_insert_default().names_member = true;
-    problem
+    Some(Problem::new(ProblemKind::UnableToServe, Some(member_id), text))
 }
 
 impl Problem {
+    /// Returns a problem with the severity and the remedy of its `kind`. `member_id` is the member at fault.
+    pub(super) fn new(kind: ProblemKind, member_id: Option<&str>, symptom: impl Into<String>) -> Self {
+        let symptom = symptom.into();
+        let problem = Self {
+            is_critical: kind.severity() == Severity::Critical,
+            text: symptom.clone(),
+            parts: Some(ProblemParts {
+                symptom,
+                remedy: None,
+                names_member: false,
+            }),
+            kind: kind.name().to_owned(),
+            member_id: member_id.map(str::to_owned),
+            subject: None,
+        };
+        match kind.reported_remedy() {
+            Some(remedy) => problem.with_remedy(remedy),
+            None => problem,
+        }
+    }
+
+    /// As [`Problem::new`], for a symptom that names the member at fault.
+    fn about(kind: ProblemKind, member_id: &str, symptom: String) -> Self {
+        let mut problem = Self::new(kind, Some(member_id), symptom);
+        problem.parts.get_or_insert_default().names_member = true;
+        problem
+    }
+
     fn critical_if(self, is_critical: bool) -> Self {
         Self { is_critical, ..self }
     }
@@ -152,7 +160,7 @@ fn alarm(report: &Report, alarm: &Alarm) -> Problem {
             alarm.alarm,
             report.name_of(&alarm.member_id)
         );
-        warning_about("alarm", &alarm.member_id, text).critical_if(true)
+        Problem::about(ProblemKind::Alarm, &alarm.member_id, text)
     };
     // An alarm does not record whether a disk or the quota has raised it.
     let mut free = report.members.iter().filter_map(|member| member.disk_free_bytes);
@@ -171,8 +179,8 @@ fn alarm(report: &Report, alarm: &Alarm) -> Problem {
 fn contact(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     if member.is_connected {
         let lag = member.lag_entries.filter(|lag| *lag >= LAG_ENTRIES)?;
-        return Some(warning_about(
-            "lag",
+        return Some(Problem::about(
+            ProblemKind::Lag,
             &member.id,
             format!("Member {name} is {lag} entries behind."),
         ));
@@ -181,8 +189,8 @@ fn contact(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     let dials_in =
         (report.one_way_links.iter()).any(|link| link.from_id == member.id && link.to_id == report.member_id);
     (!dials_in).then(|| {
-        warning_about(
-            "unreachable",
+        Problem::about(
+            ProblemKind::Unreachable,
             &member.id,
             format!("Member {name} is unreachable."),
         )
@@ -196,21 +204,14 @@ fn disk_speed(member: &Member, name: &str) -> Option<Problem> {
             "The disk of member {name} is stalled: its {part} has made no progress for {}.",
             seconds(stall.seconds)
         );
-        let remedy =
-            "Check the device and the kernel log, and replace the member if the disk does not recover.";
-        return Some(
-            warning_about("stalled_disk", &member.id, text)
-                .with_remedy(remedy)
-                .critical_if(true),
-        );
+        return Some(Problem::about(ProblemKind::StalledDisk, &member.id, text));
     }
     let fsync = member.fsync_us.filter(|fsync| *fsync >= SLOW_FSYNC_US)?;
     let text = format!(
         "The disk of member {name} is slow: an fsync takes {}.",
         micros(fsync)
     );
-    let remedy = "Stop other I/O on it, or move the member to a faster disk.";
-    Some(warning_about("slow_disk", &member.id, text).with_remedy(remedy))
+    Some(Problem::about(ProblemKind::SlowDisk, &member.id, text))
 }
 
 fn disk_space(member: &Member, name: &str) -> Option<Problem> {
@@ -225,12 +226,7 @@ fn disk_space(member: &Member, name: &str) -> Option<Problem> {
         bytes(free),
         percent(free, total),
     );
-    let remedy = "Delete other files, compact, or enlarge the disk.";
-    Some(
-        warning_about("full_disk", &member.id, text)
-            .with_remedy(remedy)
-            .critical_if(is_full),
-    )
+    Some(Problem::about(ProblemKind::FullDisk, &member.id, text).critical_if(is_full))
 }
 
 /// Returns what `member` has observed about the links that carry its entries and its forwarded writes.
@@ -240,28 +236,20 @@ fn entry_delivery(report: &Report, member: &Member, name: &str) -> Vec<Problem> 
             "The link from {name} to member {} is too narrow for the writes: entries take seconds to arrive.",
             report.name_of(id)
         );
-        warning_about("narrow_link", id, text).with_remedy("Check its bandwidth and its packet loss.")
+        Problem::about(ProblemKind::NarrowLink, id, text)
     });
     let lost = member.cannot_send_entries.then(|| {
         let text = format!(
             "Member {name} has stepped down, because heartbeats passed between it and a quorum, and writes did not."
         );
-        let remedy = "Check the MTU between it and its followers, and any firewall or proxy that limits the size of \
-                      packets.";
-        warning_about("cannot_send_entries", &member.id, text)
-            .with_remedy(remedy)
-            .critical_if(true)
+        Problem::about(ProblemKind::CannotSendEntries, &member.id, text)
     });
     let unforwarded = member.cannot_forward_to.iter().map(|id| {
         let text = format!(
             "Member {name} can connect to member {}, but the writes that it forwards there do not arrive.",
             report.name_of(id)
         );
-        let remedy =
-            "Check the MTU between the two, and any firewall or proxy that limits the size of packets.";
-        warning_about("cannot_forward", &member.id, text)
-            .with_remedy(remedy)
-            .critical_if(true)
+        Problem::about(ProblemKind::CannotForward, &member.id, text)
     });
     narrow.chain(lost).chain(unforwarded).collect()
 }
@@ -272,7 +260,7 @@ fn one_way_links(report: &Report) -> impl Iterator<Item = Problem> {
         let text = format!("One-way link: member {from} can dial {to}, but {to} cannot dial {from}.");
         let remedy =
             format!("Check the peer URL of {from}, its certificate, and the firewall and DNS between them.");
-        warning_about("one_way_link", &link.from_id, text).with_remedy(&remedy)
+        Problem::about(ProblemKind::OneWayLink, &link.from_id, text).with_remedy(&remedy)
     })
 }
 
@@ -290,7 +278,7 @@ fn peer_certificate(report: &Report, member: &Member, name: &str) -> Option<Prob
     let text = format!("A certificate of member {name} {when}.");
     let remedy = "Renew it; that member's status names the file.";
     Some(
-        warning_about("certificate", &member.id, text)
+        Problem::about(ProblemKind::Certificate, &member.id, text)
             .with_remedy(remedy)
             .critical_if(has_expired),
     )
@@ -310,7 +298,7 @@ fn own_certificates(report: &Report) -> impl Iterator<Item = Problem> {
         let subject = &certificate.subject;
         let text = format!("A certificate of member {name} {when}: \"{subject}\" of --{flag}.");
         Some(
-            warning_about("certificate", &report.member_id, text)
+            Problem::about(ProblemKind::Certificate, &report.member_id, text)
                 .with_remedy(advice)
                 .critical_if(has_expired),
         )
@@ -321,7 +309,7 @@ fn quota(report: &Report) -> Option<Problem> {
     let in_use = u128::from(report.database.in_use_bytes);
     let percent = (in_use * 100).checked_div(report.database.quota_bytes?.into())?;
     let text = format!("The database uses {percent}% of its quota.");
-    (percent >= QUOTA_PERCENT).then(|| warning("quota", Some(&report.member_id), text))
+    (percent >= QUOTA_PERCENT).then(|| Problem::new(ProblemKind::Quota, Some(&report.member_id), text))
 }
 
 fn compaction_near_quota(report: &Report) -> Option<Problem> {
@@ -330,9 +318,8 @@ fn compaction_near_quota(report: &Report) -> Option<Problem> {
         "History was discarded {} ago, because the database was near its quota or short of disk space.",
         seconds(age)
     );
-    let remedy = "Find the writer under \"Written most\" on the status page or with `kelson status`, or raise the quota or enlarge the disk.";
     (age < NEAR_QUOTA_SECONDS)
-        .then(|| warning("compaction_near_quota", Some(&report.member_id), text).with_remedy(remedy))
+        .then(|| Problem::new(ProblemKind::CompactionNearQuota, Some(&report.member_id), text))
 }
 
 fn prefix_quota(usage: &PrefixQuota) -> Option<Problem> {
@@ -351,7 +338,7 @@ fn prefix_quota(usage: &PrefixQuota) -> Option<Problem> {
         ""
     };
     let text = format!("{subject} uses {share} of its quota of {limit}{effect}.");
-    let problem = warning("prefix_quota", None, text).critical_if(usage.is_full);
+    let problem = Problem::new(ProblemKind::PrefixQuota, None, text).critical_if(usage.is_full);
     Some(Problem {
         subject: Some(subject),
         ..problem
@@ -364,10 +351,9 @@ fn prefix_rule(FlawedRule { rule, cause }: &FlawedRule) -> Problem {
         Some(rule) => format!("The rule \"{rule}\" of --quota-prefix-bytes {cause}."),
         None => format!("A rule of --quota-prefix-bytes {cause}."),
     };
-    let remedy = "Correct or remove the rule; see docs/operations.md#limit-a-prefix.";
     Problem {
         subject: Some(text.clone()),
-        ..warning("prefix_rule", None, text).with_remedy(remedy)
+        ..Problem::new(ProblemKind::PrefixRule, None, text)
     }
 }
 
@@ -378,7 +364,7 @@ fn backup(report: &Report) -> Option<Problem> {
         None => report.backup.scheduled_failures > 0,
     };
     let text = "The scheduled backup is overdue. The log has the cause.";
-    is_overdue.then(|| warning("backup", Some(&report.member_id), text))
+    is_overdue.then(|| Problem::new(ProblemKind::Backup, Some(&report.member_id), text))
 }
 
 fn archive(report: &Report) -> Option<Problem> {
@@ -400,7 +386,7 @@ fn archive(report: &Report) -> Option<Problem> {
     } else {
         return None;
     };
-    Some(warning("archive", Some(&report.member_id), text))
+    Some(Problem::new(ProblemKind::Archive, Some(&report.member_id), text))
 }
 
 #[cfg(test)]

@@ -6,6 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::problem_kind::ProblemKind;
+
 /// Most members, most alarms, and most one-way links in a report.
 pub(super) const MEMBERS_MAX: usize = 64;
 /// Most client URLs, and most peer URLs, of one member.
@@ -131,6 +133,13 @@ pub(crate) struct Problem {
     pub member_id: Option<String>,
     /// What tells it from others of its kind and member, such as a prefix.
     pub subject: Option<String>,
+}
+
+impl Problem {
+    /// Returns the kind, or `None` if another release has sent a label that this one does not know.
+    pub(crate) fn kind(&self) -> Option<ProblemKind> {
+        ProblemKind::named(&self.kind)
+    }
 }
 
 /// The message of a [`Problem`] in parts, so that a program need not parse its sentences.

@@ -8,8 +8,9 @@ use kelson_raft::node::Node;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::report::{FailedDial, MEMBERS_MAX, Problem, ProblemParts, URLS_MAX};
+use super::report::{FailedDial, MEMBERS_MAX, Problem, URLS_MAX};
 use crate::base::key_text::bounded;
+use crate::base::problem_kind::ProblemKind;
 use crate::security::tls::{Flaw, FlawKind};
 
 /// Time for one test dial. It allows for two lost SYNs, and two rounds fit into the doctor's default timeout of 10 s.
@@ -71,29 +72,18 @@ async fn dial(node: &Node, member: u64, url: &str) -> Option<FailedDial> {
 /// Returns the problem for a `flaw` of this member, whose id is `member_id`.
 pub(super) fn problem(flaw: &Flaw, member_id: &str) -> Problem {
     let (flag, cause) = (flaw.flag, bounded(&flaw.cause));
-    let (kind, symptom, remedy) = match flaw.kind {
+    let (kind, symptom) = match flaw.kind {
         FlawKind::Unloadable => (
-            "unloadable_certificate",
+            ProblemKind::UnloadableCertificate,
             format!("The certificate files of --{flag} cannot be loaded, so a restart would fail: {cause}."),
-            "Correct the files or their permissions before the member restarts. It uses the previous ones meanwhile.",
         ),
         FlawKind::Refused => (
-            "refused_certificate",
+            ProblemKind::RefusedCertificate,
             format!("Peers will refuse the certificate in --{flag} at their next connection: {cause}."),
-            "Before any member restarts, install a certificate from the peers' CA, with this member's addresses and for both \
-             server and client authentication. It is loaded without a restart.",
         ),
     };
     Problem {
-        is_critical: false,
-        text: format!("{symptom} {remedy}"),
-        parts: Some(ProblemParts {
-            symptom,
-            remedy: Some(remedy.to_owned()),
-            names_member: false,
-        }),
-        kind: kind.to_owned(),
-        member_id: Some(member_id.to_owned()),
         subject: Some(flag.to_owned()),
+        ..Problem::new(kind, Some(member_id), symptom)
     }
 }
