@@ -8,6 +8,7 @@ use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 use super::survey::{ClusterReports, Waiting};
+use crate::base::problem_kind::ProblemKind;
 use crate::frontend::status_page::report::{Listener, Member, Problem, Report};
 use crate::frontend::status_page::units::{micros, seconds};
 
@@ -99,8 +100,12 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
 
 fn latencies(report: &Report) -> Vec<Finding> {
     let (id, name) = (Some(report.member_id.as_str()), &report.name);
-    let is_reported =
-        |problem: &Problem| problem.kind.ends_with("_disk") && problem.member_id.as_deref() == id;
+    let is_reported = |problem: &Problem| {
+        matches!(
+            problem.kind(),
+            Some(ProblemKind::SlowDisk | ProblemKind::StalledDisk)
+        ) && problem.member_id.as_deref() == id
+    };
     let own = report.members.iter().find(|member| member.id == report.member_id);
     let is_witness = own.is_some_and(|own| own.is_witness);
     let mut findings = Vec::new();

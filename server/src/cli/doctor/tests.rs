@@ -263,6 +263,22 @@ fn a_kind_from_another_release_keeps_its_name_and_severity() {
 }
 
 #[test]
+fn only_a_slow_or_stalled_disk_replaces_the_advice_about_fsyncs() {
+    for (kind, is_advised) in [("full_disk", true), ("slow_disk", false), ("stalled_disk", false)] {
+        let found = checks(|report| {
+            report.members[0].fsync_us = Some(20_000);
+            report.problems.push(Problem {
+                kind: kind.to_owned(),
+                member_id: Some("a".to_owned()),
+                ..Problem::default()
+            });
+        });
+        assert!(found.contains(kind), "{found}");
+        assert_eq!(found.contains("disk_latency"), is_advised, "{found}");
+    }
+}
+
+#[test]
 fn each_threshold_is_reported_once_it_is_reached() {
     let at = |step: u64| {
         checks(|report| {
