@@ -60,6 +60,10 @@ async fn a_client_that_leaves_gives_up_its_place_in_the_queue_of_a_lock() {
     let queue_has =
         async |count| (client.range(between("m/", "m0")).await.ok()?.count == count).then_some(());
     soon("the second key", || queue_has(2)).await;
+    // The key is visible before the call has the outcome of its write. A call that is cancelled then leaves
+    // the key to its lease. The watcher shows that the call has begun to wait.
+    let is_waiting = async || cluster[0].metric("etcd_debugging_mvcc_watcher_total").await > 0;
+    soon("the waiter's watcher", is_waiting).await;
     drop(waiter);
     soon("the second key to go", || queue_has(1)).await;
 }
