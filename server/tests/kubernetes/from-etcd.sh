@@ -32,6 +32,11 @@ make_scratch
 . "$HERE/apiserver.sh"
 
 readonly MAPS=/api/v1/namespaces/default/configmaps
+# Time in which every idle watch gets a progress notification. One is due every 5 to 5.5 s, but an event suppresses the next one.
+readonly PROGRESS_SECONDS=12
+# Interval of the apiserver's compactor. It must cover PROGRESS_SECONDS and the stop of a quorum. That stop takes about 15 s
+# with SIGTERM, because each etcd member serves its watches for 7 s more.
+readonly COMPACTION_SECONDS=40
 
 finish() {
   echo "from-etcd: $STEPS steps, $FAILURES failed; apiserver $("$KUBE_APISERVER" --version); $("$ETCD" --version | head -n 1)"
@@ -101,11 +106,13 @@ has_compacted_since() {
   [ -n "$1" ] && [ -n "$revision" ] && [ "$revision" != "$1" ]
 }
 
-# The apiserver compacts every 10 s, up to the revision at its previous compaction. An idle watch passes that revision only with its next
-# progress notification, up to 5.5 s later. After an outage that begins in between, the compaction can overtake the watch on any store.
+# Waits for the part of the compactor's cycle in which an outage makes no cache list again.
+#
+# The apiserver compacts up to the revision at its previous compaction. An idle watch passes that revision only with a progress
+# notification. If an outage begins before that, the next compaction can overtake the watch on any store.
 wait_for_idle_watches() {
-  check_soon 60 "the apiserver compacts" has_compacted_since "$(compact_revision)"
-  sleep 6
+  check_soon $((4 * COMPACTION_SECONDS)) "the apiserver compacts" has_compacted_since "$(compact_revision)"
+  sleep "$PROGRESS_SECONDS"
 }
 
 never_relisted() { ! grep -E 'Terminating all watchers|unexpected ListAndWatch error' "$ARTIFACTS/kube-apiserver.log"; }
@@ -115,7 +122,8 @@ choose_member_ports "${ports[@]:0:9}"
 if ! { make_authority && make_certificates && make_apiserver_secrets; }; then cannot_run "openssl makes no certificates"; fi
 for name in "${MEMBERS[@]}"; do KELSON=$ETCD start_member "$name"; done
 check_soon 60 "three etcd members are healthy" all_healthy
-start_apiserver "${ports[9]}" --advertise-address=127.0.0.1 --endpoint-reconciler-type=none --etcd-compaction-interval=10s
+start_apiserver "${ports[9]}" --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
+  --etcd-compaction-interval="${COMPACTION_SECONDS}s"
 check_soon 180 "the apiserver is ready" apiserver_is_ready
 check_soon 60 "the default namespace exists" has_namespace
 [ "$FAILURES" = 0 ] || finish
@@ -134,12 +142,11 @@ initialized=$(initializations)
 SHADOWS=()
 if [ "${SHADOW:-}" != no ]; then
   for name in "${MEMBERS[@]}"; do start_shadow "$name"; done
-  check_soon 120 "three shadows are equal to etcd after a compaction" all_print shadow "equal to etcd; "
+  check_soon $((6 * COMPACTION_SECONDS)) "three shadows are equal to etcd after a compaction" all_print shadow "equal to etcd; "
   check "they stop without a difference" stop_shadows
 fi
 
-# After SIGTERM, each etcd member serves its watches for 7 s more. The same wait would make that outage begin right after a compaction.
-if [ "${STOP:-}" = kill ]; then wait_for_idle_watches; fi
+wait_for_idle_watches
 for name in "${MEMBERS[@]}"; do
   if [ "${STOP:-}" = kill ]; then kill_member "$name"; else stop_member "$name"; fi
 done
