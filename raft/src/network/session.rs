@@ -17,15 +17,15 @@ use super::connection::Connection;
 use super::frame::{Frame, FrameReader, FrameWriter, Kind, Purpose, Put, ReceivedBytes};
 use crate::codec::invalid;
 
-/// Number of frames in flight at which a session has no room. A peer responds to an append only after its fsync, but
+/// Number of frames in flight at which a session has no capacity. A peer responds to an append only after its fsync, but
 /// appends also carry the commit index: with a low limit, a peer whose disk stalls could not apply what the others have
 /// committed.
 const FRAMES_IN_FLIGHT_MAX: usize = 1024;
 
-/// Bytes in flight at which a session has no room.
+/// Bytes in flight at which a session has no capacity.
 pub(crate) const BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
-/// Number of frames in flight at which a session refuses more. Small requests, such as votes, do not wait for room.
+/// Number of frames in flight at which a session refuses more. Small requests, such as votes, do not wait for capacity.
 pub(crate) const FRAMES_QUEUED_MAX: usize = 2 * FRAMES_IN_FLIGHT_MAX;
 
 /// Number of received frames that may wait for the subscriber.
@@ -73,11 +73,13 @@ struct Queue {
     subscriber: Option<mpsc::Sender<Frame>>,
     has_received: bool,
     has_ended_silent: bool,
-    /// Number of keepalive ticks so far.
+    /// Number of keepalive ticks so far. The session measures all ages in these ticks.
     ticks: u64,
-    /// The newest of those ticks before which bytes had arrived.
+    /// The value of `ticks` at the end of the newest interval in which bytes arrived. It shows how recently
+    /// the link has worked.
     heard_at: u64,
-    /// Number of those ticks before which bytes had arrived.
+    /// Number of intervals between two ticks in which bytes arrived. It shows for how long the link has
+    /// worked, which distinguishes a narrow link from one that was down.
     heard_ticks: u64,
 }
 
@@ -85,7 +87,7 @@ struct Owed {
     /// The kind of the response.
     kind: Kind,
     bytes: usize,
-    /// The number of keepalive ticks when the request was queued.
+    /// The value of [`Queue::ticks`] when the request was queued.
     queued_at: u64,
     /// The value of [`Queue::heard_ticks`] when the request was queued.
     heard_ticks_before: u64,
@@ -93,6 +95,7 @@ struct Owed {
 }
 
 impl Queue {
+    /// Counts one keepalive tick. `is_quiet` means that no byte has arrived since the previous tick.
     fn tick(&mut self, is_quiet: bool) {
         self.ticks += 1;
         if !is_quiet {
@@ -178,7 +181,7 @@ impl Session {
     }
 
     /// Whether a sender of many or large frames may queue another.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         let queue = self.queue.lock();
         queue.frames() < FRAMES_IN_FLIGHT_MAX
             && queue.unwritten_bytes.max(queue.owed_bytes) < BYTES_IN_FLIGHT_MAX
@@ -200,11 +203,11 @@ impl Session {
         oldest.is_some_and(|oldest| queue.heard_ticks - oldest.heard_ticks_before >= NARROW_HEARD_TICKS)
     }
 
-    /// Resolves once [`Self::has_room`] holds, which it does after the connection has ended.
-    pub(crate) async fn room(&self) {
+    /// Resolves once [`Self::has_capacity`] holds, which it does after the connection has ended.
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let freed = self.freed.notified();
-            if self.has_room() {
+            if self.has_capacity() {
                 return;
             }
             freed.await;
@@ -327,8 +330,11 @@ impl Session {
         let (mut seen, mut quiet_ticks) = (0, 0_u32);
         loop {
             ticks.tick().await;
-            let is_quiet = std::mem::replace(&mut seen, received.get()) == seen;
+            let total = received.get();
+            let is_quiet = total == seen;
+            seen = total;
             self.queue.lock().tick(is_quiet);
+            // A quiet interval counts towards silence only if the peer owes a frame.
             quiet_ticks = if is_quiet && self.probe(has_keepalives) {
                 quiet_ticks.saturating_add(1)
             } else {
@@ -347,7 +353,7 @@ impl Session {
             return !self.queue.lock().owed.is_empty();
         }
         // The frames that fill the queue are probes enough.
-        if self.has_room() {
+        if self.has_capacity() {
             drop(match has_keepalives {
                 true => self.send(Kind::Alive, ()),
                 false => self.send(Kind::ReadIndex, peer::ReadIndexRequest::default()),
@@ -499,9 +505,9 @@ mod tests {
             let requests = std::iter::from_fn(|| session.request(Kind::VoteCheck, check(1)).ok());
             let mut responses: Vec<Response> = requests.take(10 * FRAMES_QUEUED_MAX).collect();
             assert_eq!(responses.len(), FRAMES_QUEUED_MAX);
-            assert!(!session.has_room());
+            assert!(!session.has_capacity());
             drop(inbound);
-            session.room().await;
+            session.wait_for_capacity().await;
             assert!(responses.pop().unwrap().await.is_err());
             assert!(session.send(Kind::VoteCheck, check(1)).is_err());
         })

@@ -82,7 +82,7 @@ impl PeerClient {
         Ok(Box::pin(futures::stream::iter(known).chain(replies)))
     }
 
-    /// Waits for the responses that an earlier stream has left, and for room on the connection. `first` opens the new stream.
+    /// Waits for the responses that an earlier stream has left, and for capacity in the session's queue. `first` opens the new stream.
     ///
     /// Returns early with the newest entry of `first` that those responses cover. On a slow link the others take minutes, and a
     /// follower that does not seem to advance loses the log that it needs.
@@ -99,6 +99,8 @@ impl PeerClient {
                 // The response must lie within the request, as openraft asserts.
                 return Ok(Some(last.log_id()).min(matching));
             }
+            // Responses are matched to appends by their order alone. The new stream must begin with none in
+            // flight, or it would take an earlier stream's response for that of its own append.
             if self.in_flight.is_empty() {
                 break;
             }
@@ -118,7 +120,7 @@ impl PeerClient {
                 Err(error) => return Err(error),
             }
         }
-        timeout(STREAM_STALL_MAX, session.room())
+        timeout(STREAM_STALL_MAX, session.wait_for_capacity())
             .await
             .map_err(|_| stalled())?;
         Ok(None)
@@ -158,6 +160,8 @@ impl PeerClient {
 async fn next_response(in_flight: &mut VecDeque<Response>, deadline: Instant) -> io::Result<Frame> {
     let oldest = in_flight.front_mut().ok_or_else(ended)?;
     let response = timeout_at(deadline, oldest).await.map_err(|_| stalled())?;
+    // An append leaves the queue only after the wait. A timeout or a cancellation would otherwise lose its
+    // response.
     in_flight.pop_front();
     response.map_err(|_| ended())
 }
@@ -255,7 +259,7 @@ where
             if !waiting && self.input.is_none() && self.notification.is_none() {
                 return Ok(None);
             }
-            let may_send = self.session.has_room();
+            let may_send = self.session.has_capacity();
             let mut message = tokio::select! {
                 biased;
                 frame = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
@@ -268,8 +272,8 @@ where
                     }
                     return Ok(Some(result));
                 }
-                room = timeout(STREAM_STALL_MAX, self.session.room()), if !may_send => {
-                    room.map_err(|_| stalled())?;
+                waited = timeout(STREAM_STALL_MAX, self.session.wait_for_capacity()), if !may_send => {
+                    waited.map_err(|_| stalled())?;
                     continue;
                 }
                 request = next_of(&mut self.input), if may_send && self.input.is_some() => {

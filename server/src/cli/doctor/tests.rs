@@ -253,6 +253,32 @@ fn a_problem_of_the_cluster_is_reported_once_and_lag_only_without_a_known_cause(
 }
 
 #[test]
+fn a_kind_from_another_release_keeps_its_name_and_severity() {
+    for (is_critical, expected) in [(false, "new_kind"), (true, "new_kind!a")] {
+        let sent =
+            serde_json::json!({"kind": "new_kind", "is_critical": is_critical, "text": "", "member_id": "a"});
+        let problem: Problem = serde_json::from_value(sent).unwrap();
+        assert_eq!(checks(|report| report.problems.push(problem)), expected);
+    }
+}
+
+#[test]
+fn only_a_slow_or_stalled_disk_replaces_the_advice_about_fsyncs() {
+    for (kind, is_advised) in [("full_disk", true), ("slow_disk", false), ("stalled_disk", false)] {
+        let found = checks(|report| {
+            report.members[0].fsync_us = Some(20_000);
+            report.problems.push(Problem {
+                kind: kind.to_owned(),
+                member_id: Some("a".to_owned()),
+                ..Problem::default()
+            });
+        });
+        assert!(found.contains(kind), "{found}");
+        assert_eq!(found.contains("disk_latency"), is_advised, "{found}");
+    }
+}
+
+#[test]
 fn each_threshold_is_reported_once_it_is_reached() {
     let at = |step: u64| {
         checks(|report| {
