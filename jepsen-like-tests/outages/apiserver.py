@@ -35,37 +35,52 @@ HEALTHY_SECONDS, NO_DNS_SECONDS, NO_LEADER_SECONDS = 5, 5, 15
 PATIENCE_SECONDS = 30
 
 
-def start_apiserver(binary: Path, cluster: Cluster) -> Endpoint:
-    """Returns once kube-apiserver is ready. It knows the members by address, as under kubeadm."""
-    token = secrets.token_hex(16)
-    Path("tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
-    command("openssl", "genrsa", "-out", "accounts.key", "2048")
-    flags = [
-        "--etcd-servers=" + ",".join(f"http://{host.client_address}:2379" for host in cluster.hosts),
-        "--bind-address=127.0.0.1",
-        f"--advertise-address={HUB_ADDRESS}",
-        "--cert-dir=.",
-        "--token-auth-file=tokens.csv",
-        "--service-cluster-ip-range=10.79.0.0/24",
-        "--service-account-issuer=test",
-        "--service-account-key-file=accounts.key",
-        "--service-account-signing-key-file=accounts.key",
-    ]
-    with Path("kube-apiserver.log").open("wb") as output:
-        process = subprocess.Popen([binary, *flags], stdout=output, stderr=output)
-    # It makes its own certificate, and nothing else can listen in the sandbox.
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    connect = partial(http.client.HTTPSConnection, "127.0.0.1", 6443, context=context)
-    endpoint = Endpoint(connect, {"Authorization": f"Bearer {token}"})
+class Apiserver:
+    """kube-apiserver on all members of a cluster. It knows them by address, as under kubeadm, and uses TLS if they offer it."""
 
-    def probe() -> None:
-        if process.poll() is not None:
-            raise RunError(f"kube-apiserver exited with status {process.returncode}")
-        create(endpoint, f"probe-{secrets.token_hex(4)}")
+    def __init__(self, binary: Path, cluster: Cluster) -> None:
+        self._token = secrets.token_hex(16)
+        Path("tokens.csv").write_text(f"{self._token},admin,admin,system:masters\n")
+        command("openssl", "genrsa", "-out", "accounts.key", "2048")
+        scheme, port = ("https", cluster.client_tls_port) if cluster.client_tls_port else ("http", 2379)
+        self._arguments = [
+            str(binary),
+            "--etcd-servers=" + ",".join(f"{scheme}://{host.client_address}:{port}" for host in cluster.hosts),
+            "--bind-address=127.0.0.1",
+            f"--advertise-address={HUB_ADDRESS}",
+            "--cert-dir=.",
+            "--token-auth-file=tokens.csv",
+            "--service-cluster-ip-range=10.79.0.0/24",
+            "--service-account-issuer=test",
+            "--service-account-key-file=accounts.key",
+            "--service-account-signing-key-file=accounts.key",
+        ]
+        if cluster.client_tls_port:
+            self._arguments += ["--etcd-cafile=pki/ca.crt", "--etcd-certfile=pki/peer.crt", "--etcd-keyfile=pki/peer.key"]
 
-    retry(probe, STARTUP_SECONDS)
-    return endpoint
+    def start(self) -> Endpoint:
+        """Returns once kube-apiserver takes writes and reports that it is ready."""
+        with Path("kube-apiserver.log").open("ab") as output:
+            self._process = subprocess.Popen(self._arguments, stdout=output, stderr=output)
+        # It makes its own certificate, and nothing else can listen in the sandbox.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        connect = partial(http.client.HTTPSConnection, "127.0.0.1", 6443, context=context)
+        endpoint = Endpoint(connect, {"Authorization": f"Bearer {self._token}"})
+
+        def probe() -> None:
+            if self._process.poll() is not None:
+                raise RunError(f"kube-apiserver exited with status {self._process.returncode}")
+            # kube-apiserver takes writes before it has created its own objects, and is ready only afterwards.
+            endpoint.call_for_text("/readyz", None, TIMEOUT_SECONDS)
+            create(endpoint, f"probe-{secrets.token_hex(4)}")
+
+        retry(probe, STARTUP_SECONDS)
+        return endpoint
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
 
 
 def create(endpoint: Endpoint, name: str) -> None:
@@ -76,7 +91,7 @@ def run(binaries: tuple[Path, Path]) -> tuple[str, list[str]]:
     """Takes the store and kube-apiserver, and returns a summary and the failures."""
     cluster = Cluster(binaries[0], ENVIRONMENT)
     cluster.prepare()
-    endpoint = start_apiserver(binaries[1], cluster)
+    endpoint = Apiserver(binaries[1], cluster).start()
     writer = Writer("object-", partial(create, endpoint))
     if not await_writes([writer], time.monotonic(), 0, PATIENCE_SECONDS):
         raise RunError("no write succeeded before the measurement")

@@ -16,9 +16,9 @@ import time
 from functools import partial
 from pathlib import Path
 
-from apiserver import STARTUP_SECONDS, TARGET, start_apiserver
+from apiserver import TARGET, Apiserver
 from cluster import Cluster
-from gateway import CallError, Endpoint, Json, retry
+from gateway import CallError, Endpoint, Json
 from load import TIMEOUT_SECONDS, repeat
 from sandbox import RunError, Sandboxes
 from situations import Environment, Step
@@ -86,9 +86,7 @@ def run(trial: tuple[Path, Path, str]) -> tuple[str, list[str]]:
     store, apiserver, name = trial
     cluster = Cluster(store, Environment(), may_stall=True)
     cluster.prepare()
-    endpoint = start_apiserver(apiserver, cluster)
-    # kube-apiserver takes writes before it has created its own objects, and is ready only afterwards.
-    retry(partial(endpoint.call_for_text, "/readyz", None, TIMEOUT_SECONDS), STARTUP_SECONDS)
+    endpoint = Apiserver(apiserver, cluster).start()
     observer, stopped = Observer(endpoint), threading.Event()
     for resource in RESOURCES:
         repeat(partial(observer.create, resource), WRITE_EVERY_SECONDS, stopped)

@@ -1,10 +1,11 @@
 """The members of one run, with default timing flags, and the network, disks, names and certificates that they depend on.
 
-It works in the current directory of a sandbox. Data directories are on a tmpfs, so that the machine's disk adds no delay.
+It works in the current directory of a sandbox. Except in a benchmark, data directories are on a tmpfs, so that the machine's disk adds no delay.
 """
 
 import contextlib
 import http.client
+import os
 import signal
 import subprocess
 import time
@@ -14,7 +15,7 @@ from pathlib import Path
 from certificates import DAY_SECONDS, Certificates
 from disks import SlowDisk
 from gateway import CallError, Endpoint, Json, retry
-from hosts import Host
+from hosts import Host, bridge
 from names import NameServer
 from router import Router
 from sandbox import command
@@ -67,6 +68,16 @@ class Member:
         status = self._process.poll()
         return self._unasked_exits + ([status] if self.should_run and status is not None else [])
 
+    def cpu_seconds(self) -> float:
+        """Returns the user and system time of the running process."""
+        # proc_pid_stat(5): utime and stime are fields 14 and 15, and the name in parentheses is field 2.
+        fields = Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    def await_reads(self, seconds: float) -> None:
+        """Returns once the member serves a linearizable read. Raises `CallError` after `seconds`."""
+        retry(partial(self.endpoint.call, "/v3/kv/range", {"key": "AA=="}, 2), seconds)
+
     def status(self) -> Json:
         return self.endpoint.call("/v3/maintenance/status", {}, 2)
 
@@ -82,14 +93,23 @@ class Cluster:
         *,
         may_stall: bool = False,
         client_tls_port: int | None = None,
+        is_benchmark: bool = False,
+        flags: tuple[str, ...] = (),
     ) -> None:
-        """With `client_tls_port`, each member also serves clients there, with the certificate that the peers use."""
-        self._client_tls_port = client_tls_port
+        """With `client_tls_port`, each member also serves clients there, with the certificate that the peers use.
+
+        In a benchmark, the members write to the machine's disk, and the kernel carries their packets instead of the router.
+        Every member gets `flags` in addition to its own.
+        """
+        self.client_tls_port = client_tls_port
         self.environment = environment
         self.is_kelson = "kelson" in subprocess.check_output([binary, "--version"], text=True).lower()
         Path("data").mkdir()
-        command("mount", "-t", "tmpfs", "data", "data")
         self.hosts = [Host(number) for number in range(environment.size)]
+        if is_benchmark:
+            bridge(self.hosts)
+        else:
+            command("mount", "-t", "tmpfs", "data", "data")
         self.router = Router(self.hosts)
         self.name_server = NameServer(self.hosts)
         self.disks = [SlowDisk(self.hosts[number]) for number in environment.slow]
@@ -97,7 +117,7 @@ class Cluster:
         self.stallable_disks = [SlowDisk(host) for host in self.hosts] if may_stall else []
         self.certificates = Certificates(self.hosts, certificate_seconds) if environment.has_tls else None
         self.members = [
-            Member(f"m{number}", host, [str(binary), *self._flags(number)]) for number, host in enumerate(self.hosts)
+            Member(f"m{number}", host, [str(binary), *self._flags(number), *flags]) for number, host in enumerate(self.hosts)
         ]
         self._ids: list[str] = []
 
@@ -106,8 +126,8 @@ class Cluster:
         urls = [f"{scheme}://{host.name if self.environment.has_names else host.peer_address}:2380" for host in self.hosts]
         host = self.hosts[number]
         client_urls, client_tls = f"http://{host.client_address}:2379", []
-        if self._client_tls_port:
-            client_urls += f",https://{host.client_address}:{self._client_tls_port}"
+        if self.client_tls_port:
+            client_urls += f",https://{host.client_address}:{self.client_tls_port}"
             client_tls = ["--cert-file=pki/peer.crt", "--key-file=pki/peer.key"]
         return [
             f"--name=m{number}",
@@ -133,7 +153,7 @@ class Cluster:
         """Waits for the members, makes member 0 the leader, and brings about the environment except its slow disks."""
         environment = self.environment
         for member in self.members:
-            retry(partial(member.endpoint.call, "/v3/kv/range", {"key": "AA=="}, 2), STARTUP_SECONDS)
+            member.await_reads(STARTUP_SECONDS)
         self._ids = [retry(member.status, STARTUP_SECONDS)["header"]["member_id"] for member in self.members]
         retry(partial(self.move_leader, 0), STARTUP_SECONDS)
         if environment.has_long_log:

@@ -32,8 +32,8 @@ class Endpoint:
             raise CallError(f"{path}: not JSON: {text[:200]!r}") from error
         return answer
 
-    def call_for_text(self, path: str, body: Json | None, timeout_seconds: float) -> str:
-        """As `call`, for a response of any format."""
+    def call_for_text(self, path: str, body: Json | None, timeout_seconds: float, method: str | None = None) -> str:
+        """As `call`, for a response of any format, and optionally with another method."""
         try:
             connection = self._idle.pop()
         except IndexError:
@@ -42,8 +42,8 @@ class Endpoint:
         try:
             if connection.sock:
                 connection.sock.settimeout(timeout_seconds)
-            method, content = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
-            connection.request(method, path, content, self._headers)
+            usual, content = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
+            connection.request(method or usual, path, content, self._headers)
             response = connection.getresponse()
             text = response.read().decode()
         except (OSError, http.client.HTTPException) as error:

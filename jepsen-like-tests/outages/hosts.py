@@ -7,6 +7,7 @@ import struct
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TypeVar
 
 from sandbox import command
@@ -63,3 +64,16 @@ class Host:
             f"address add {self.peer_address}/24 dev peers",
             "link set peers up",
         )
+
+
+def bridge(hosts: list[Host]) -> None:
+    """Moves the peer addresses from the TUN devices to a bridge, which costs far less CPU time than the router."""
+    ip("link add peers up type bridge")
+    for number, host in enumerate(hosts):
+        ip(f"link add port{number} up master peers type veth peer name bridged netns {host.call(threading.get_native_id)}")
+        host.call(partial(ip, "address flush dev peers", f"address add {host.peer_address}/24 dev bridged", "link set bridged up"))
+
+
+def set_bridged(number: int, is_bridged: bool) -> None:
+    """Plugs a host into the bridge, or cuts it off from its peers. Its link stays up, and its clients still reach it."""
+    ip(f"link set port{number} {'master peers' if is_bridged else 'nomaster'}")

@@ -31,7 +31,8 @@ class RunError(Exception):
 class Sandboxes:
     """The sandboxes of this process. Leaving the `with` block kills them; SIGTERM and SIGHUP leave it as Ctrl-C does."""
 
-    def __init__(self) -> None:
+    def __init__(self, deadline_seconds: float | None = DEADLINE_SECONDS) -> None:
+        self._deadline_seconds = deadline_seconds
         self._lock = threading.Lock()
         self._processes: list[subprocess.Popen[bytes]] = []
         self._is_closed = False
@@ -70,11 +71,11 @@ class Sandboxes:
                 )
             self._processes.append(process)
         try:
-            output, _ = process.communicate(pickle.dumps(argument), DEADLINE_SECONDS)
+            output, _ = process.communicate(pickle.dumps(argument), self._deadline_seconds)
         except subprocess.TimeoutExpired:
             process.kill()
             process.communicate()
-            raise RunError(f"no result within {DEADLINE_SECONDS} s") from None
+            raise RunError(f"no result within {self._deadline_seconds} s") from None
         if process.returncode != 0:
             lines = (directory / "run.log").read_text().splitlines()
             raise RunError(lines[-1] if lines else f"exit status {process.returncode}")

@@ -1,0 +1,206 @@
+"""One run of the benchmark through kube-apiserver: one store, inside a sandbox. Each step begins with a line in `run.log`."""
+
+import json
+import signal
+import statistics
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from apiserver import STARTUP_SECONDS, Apiserver, find_leader
+from apiserver_load import CLIENTS, RATE, STANDING_OBJECTS, Namespace, Sample
+from cluster import Cluster
+from gateway import Endpoint, retry
+from hosts import set_bridged
+from sandbox import RunError
+from situations import Environment
+from trial import log
+
+# What kubeadm 1.34 passes to etcd, besides names, URLs and the certificates that `Cluster` sets.
+KUBEADM_FLAGS = (
+    "--client-cert-auth=true",
+    "--trusted-ca-file=pki/ca.crt",
+    "--feature-gates=InitialCorruptCheck=true",
+    "--listen-metrics-urls=http://127.0.0.1:2381",
+    "--snapshot-count=10000",
+    "--watch-progress-notify-interval=5s",
+)
+TLS_PORT = 2382
+STEADY_SECONDS = 10
+DELETED_OBJECTS = 1000
+# The pause before a measurement, in which the background work of the step before it ends.
+SETTLE_SECONDS = 2
+# The load runs for this long before an event, and after all members serve again.
+BEFORE_SECONDS, AFTER_SECONDS = 3, 5
+DOWN_SECONDS, CUT_OFF_SECONDS = 8, 20
+# The steps of a run without events.
+STEPS = 6
+
+
+@dataclass(frozen=True)
+class Plan:
+    store: Path
+    apiserver: Path
+    objects: int
+    has_events: bool
+
+
+@dataclass
+class Result:
+    server: str
+    # By the label of the figure's row.
+    figures: dict[str, float] = field(default_factory=dict)
+    events: dict[str, list[Sample]] = field(default_factory=dict)
+
+
+class Meter:
+    """Measures the duration of a `with` block, and the CPU time that all members use in it."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._members = cluster.members
+
+    def _read(self) -> tuple[float, float]:
+        return time.monotonic(), sum(member.cpu_seconds() for member in self._members)
+
+    def __enter__(self) -> None:
+        time.sleep(SETTLE_SECONDS)
+        self._start = self._read()
+
+    def __exit__(self, *_: object) -> None:
+        self.seconds, self.cpu_seconds = (end - start for start, end in zip(self._start, self._read(), strict=True))
+
+
+def kill_leader(cluster: Cluster, leader: int) -> None:
+    cluster.members[leader].stop(signal.SIGKILL)
+    time.sleep(DOWN_SECONDS)
+    cluster.members[leader].start()
+
+
+def restart_each(cluster: Cluster, leader: int) -> None:
+    """The leader goes last, so that both stores need one election."""
+    for member in cluster.members[leader + 1 :] + cluster.members[: leader + 1]:
+        member.stop(signal.SIGTERM)
+        member.start()
+        member.await_reads(STARTUP_SECONDS)
+        time.sleep(SETTLE_SECONDS)
+
+
+def defragment_each(cluster: Cluster, _leader: int) -> None:
+    for member in cluster.members:
+        member.endpoint.call("/v3/maintenance/defragment", {}, STARTUP_SECONDS)
+        time.sleep(SETTLE_SECONDS)
+
+
+def cut_off_follower(cluster: Cluster, leader: int) -> None:
+    follower = (leader + 1) % len(cluster.members)
+    set_bridged(follower, False)
+    time.sleep(CUT_OFF_SECONDS)
+    set_bridged(follower, True)
+
+
+EVENTS = {
+    "the leader is killed": kill_leader,
+    "a rolling restart": restart_each,
+    "defragmentation": defragment_each,
+    f"a follower is cut off for {CUT_OFF_SECONDS} s": cut_off_follower,
+}
+
+
+def observe(event: Callable[[Cluster, int], None], cluster: Cluster, namespace: Namespace) -> list[Sample]:
+    """Returns the requests from shortly before an event until shortly after the cluster has recovered."""
+
+    def play() -> None:
+        time.sleep(BEFORE_SECONDS)
+        event(cluster, retry(partial(find_leader, cluster), STARTUP_SECONDS))
+        for member in cluster.members:
+            member.await_reads(STARTUP_SECONDS)
+        time.sleep(AFTER_SECONDS)
+
+    with ThreadPoolExecutor(1) as pool:
+        playing = pool.submit(play)
+        samples = namespace.steadily(lambda _: playing.done())
+    playing.result()
+    return samples
+
+
+def expect_objects(listing: str, count: int) -> None:
+    if (listed := len(json.loads(listing)["items"])) != count:
+        raise RunError(f"kube-apiserver lists {listed} objects instead of {count}")
+
+
+def measure_steady_load(meter: Meter, namespace: Namespace) -> dict[str, float]:
+    log("a fixed rate")
+    namespace.fill(STANDING_OBJECTS)
+    with meter:
+        samples = namespace.steadily(lambda seconds: seconds >= STEADY_SECONDS)
+    if any(sample.has_failed for sample in samples):
+        raise RunError("a request failed on a healthy cluster")
+    percentiles = statistics.quantiles([sample.latency_seconds for sample in samples if sample.verb == "create"], n=100)
+    return {
+        f"the store's CPU in {STEADY_SECONDS} s of {RATE} creates, updates and gets per second each, s": meter.cpu_seconds,
+        "p50 of a create at that rate, ms": percentiles[49] * 1000,
+        "p99 of a create at that rate, ms": percentiles[98] * 1000,
+    }
+
+
+def measure_deletion(meter: Meter, endpoint: Endpoint) -> dict[str, float]:
+    log("deletecollection")
+    namespace = Namespace(endpoint, "deleted")
+    namespace.fill(DELETED_OBJECTS)
+    with meter:
+        namespace.delete_collection()
+    expect_objects(namespace.read(), 0)
+    return {
+        f"a `deletecollection` of {DELETED_OBJECTS:,} objects, s": meter.seconds,
+        "the store's CPU for that, s": meter.cpu_seconds,
+    }
+
+
+def measure_many_objects(meter: Meter, namespace: Namespace, count: int) -> dict[str, float]:
+    log("creates")
+    with meter:
+        namespace.fill(count)
+    figures = {
+        f"ConfigMaps of 1 KiB that {CLIENTS} clients create per second": count / meter.seconds,
+        "the store's CPU for each of those, ms": meter.cpu_seconds / count * 1000,
+    }
+    log("a list")
+    with meter:
+        listing = namespace.read()
+    expect_objects(listing, count)
+    return figures | {f"a list of {count:,} objects, s": meter.seconds}
+
+
+def run(plan: Plan) -> Result:
+    log("startup")
+    cluster = Cluster(plan.store, Environment(has_tls=True), client_tls_port=TLS_PORT, is_benchmark=True, flags=KUBEADM_FLAGS)
+    cluster.prepare()
+    result, meter = Result("Kelson" if cluster.is_kelson else "etcd"), Meter(cluster)
+    apiserver = Apiserver(plan.apiserver, cluster)
+    with meter:
+        endpoint = apiserver.start()
+    result.figures["kube-apiserver's first start, s"] = meter.seconds
+    steady, many = Namespace(endpoint, "steady"), Namespace(endpoint, "many")
+    result.figures |= measure_steady_load(meter, steady)
+    result.figures |= measure_deletion(meter, endpoint)
+    result.figures |= measure_many_objects(meter, many, plan.objects)
+
+    log("a restart of kube-apiserver")
+    apiserver.kill()
+    with meter:
+        steady.endpoint = many.endpoint = apiserver.start()
+        # kube-apiserver refuses such a list until it has filled its watch cache.
+        retry(partial(many.read, "?resourceVersion=0&labelSelector=absent"), STARTUP_SECONDS)
+    result.figures["kube-apiserver's start on those objects, s"] = meter.seconds
+
+    if plan.has_events:
+        time.sleep(AFTER_SECONDS)
+        for name, event in EVENTS.items():
+            log(name)
+            result.events[name] = observe(event, cluster, steady)
+    if violations := cluster.violations():
+        raise RunError("; ".join(violations))
+    return result
