@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 """Runs every command block of docs/production.md and docs/recovery.md as it is written, and checks what each promises.
+It also runs the introductory blocks of the pages on auth, configuration, installation, monitoring and status.
 
     KELSON=<binary> [KELSON_ETCD_DIR=target/peers] procedures.py
 
@@ -15,6 +16,8 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from machines import ROOT, Machine, create_network, eventually
@@ -153,6 +156,51 @@ def reach_production(site: Site) -> None:
         site.fails(f"curl -sS --cacert client-ca.crt {credentials} https://10.0.0.1:2379/health")
     expect("unknown ca", site.fails(f"curl -sS --cacert peer-ca.crt {client} https://10.0.0.1:2380/version"))
     expect("kelson_auth_enabled 1", site.workstation.run("curl -sSf http://10.0.0.1:2381/metrics"))
+
+
+@contextmanager
+def running(machine: Machine, command: str) -> Iterator[Path]:
+    """Runs a one-line command in the background until the context ends. Yields the file with its output."""
+    log = machine.home / "background.log"
+    log.write_text("")
+    # The command has a line of its own, because it may end in a comment. `env` takes its leading assignments.
+    machine.run(f"(exec env {command}\n) > {log} 2>&1 &\nBACKGROUND=$!")
+    yield log
+    machine.run("kill $BACKGROUND; wait $BACKGROUND || true")
+
+
+def inspect_the_cluster(site: Site) -> None:
+    metrics, readiness = blocks("monitoring.md")["Monitoring 1"].splitlines()
+    expect("kelson_build_info", site.workstation.run(metrics))
+    assert site.workstation.run(f"{readiness} 2> /dev/null").strip() == "ok"
+    doctor, status, serve = blocks("status.md")["Status page and doctor 1"].splitlines()
+    expect("Faults: 0.", site.workstation.run(doctor))
+    expect("leader", site.workstation.run(status))
+    with running(site.workstation, serve) as log:
+        eventually("the page's URL", lambda: "Ctrl-C" in log.read_text())
+        url = re.search(r"http://127\S+", log.read_text())[0]
+        assert len(json.loads(site.workstation.run(f"curl -sSf {url}/json"))["members"]) == len(site.machines)
+
+
+def try_on_one_machine() -> None:
+    """Starts Kelson in each way that the manual shows, and enables auth with passwords on the throwaway cluster."""
+    machine = Machine("laptop", "10.0.0.101")
+    (machine.root / "usr/local/bin/kelson").symlink_to(os.environ["KELSON"])
+    (machine.root / "etc/kelson").mkdir()
+    shutil.copy(ROOT / "deploy/systemd/kelson.yaml", machine.root / "etc/kelson")
+    for command in blocks("configuration.md")["Configuration 1"].splitlines():
+        with running(machine, command):
+            eventually(command, lambda: machine.attempt("etcdctl put key value")[0] == 0)
+        machine.run("test -d /var/lib/kelson/member; rm -r /var/lib/kelson")
+
+    with running(machine, blocks("install.md")["A throwaway cluster 1"]) as log:
+        eventually("three members", lambda: "127.0.0.1:2381" in log.read_text())
+        # etcdctl reads one line of its input at each prompt, also without a terminal.
+        machine.run(f"yes secret | (\n{blocks('auth.md')['Enabling it 1']})")
+        expect("hello", machine.run("etcdctl --user root:secret get /app/greeting"))
+        expect("permission denied", machine.attempt("etcdctl --user app:secret put /other value")[1])
+        expect("user name is empty", machine.attempt("etcdctl get /app/greeting")[1])
+    print("try_on_one_machine: ok")
 
 
 def served_certificate(site: Site, machine: Machine, port: int) -> str:
@@ -311,24 +359,33 @@ def use_up_the_quota(site: Site) -> None:
         machine.run("sed -i /QUOTA_PREFIX/d /etc/kelson/kelson.env; systemctl restart kelson")
 
 
-def add_a_member(site: Site) -> None:
+def add_a_member(site: Site, number: int = 4) -> None:
     """The new member has a host name. It is removed again, because the checks expect three members."""
-    machine = Machine("m4", "10.0.0.4")
-    Path("machines/db4.example.com").symlink_to(machine.address)
+    machine = Machine(f"m{number}", f"10.0.0.{number}")
+    host = f"db{number}.example.com"
+    Path("machines", host).symlink_to(machine.address)
     for each in (machine, site.workstation, *site.machines):
-        each.run(f"echo {machine.address} db4.example.com >> /etc/hosts")
+        each.run(f"echo {machine.address} {host} >> /etc/hosts")
     install(site, machine)
     # As in etcd, a member is added only once the others have been connected for 5 s.
     time.sleep(6)
-    site.follow("Add a member 1")
+    site.unused.discard("Add a member 1")
+    site.workstation.run(BLOCKS["Add a member 1"].replace("db4.example.com", host))
     eventually("four members", lambda: "Checked m1, m2, m3, m4. Faults: 0." in site.workstation.attempt("kelson doctor")[1])
-    expect("hello", site.workstation.run("ETCDCTL_ENDPOINTS=https://db4.example.com:2379 etcdctl get /app/greeting"))
+    expect("hello", site.workstation.run(f"ETCDCTL_ENDPOINTS=https://{host}:2379 etcdctl get /app/greeting"))
     assert len({each.run("grep INITIAL_CLUSTER= /etc/kelson/kelson.env") for each in (machine, *site.machines)}) == 1
     # The same 5 s count for a removal, and the request may reach the member that has just started.
     time.sleep(6)
-    site.workstation.run("etcdctl member remove $(etcdctl member list | grep -F db4 | cut -d , -f 1)")
+    site.workstation.run(f"ADDRESS={host}")
+    site.follow("Replace a member 3")
     machine.run("systemctl stop kelson")
     site.workstation.run("ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%,*}")
+
+
+def replace_at_another_address(site: Site) -> None:
+    """The member m4, which `add_a_member` has removed, returns on another machine."""
+    site.workstation.run("rm -r m4; sed -i s/db4.example.com/db5.example.com/g cluster.env")
+    add_a_member(site, 5)
 
 
 def start_over_with_ipv6(site: Site) -> None:
@@ -346,8 +403,10 @@ def start_over_with_ipv6(site: Site) -> None:
 def run_inside() -> None:
     """Runs the procedures in the current directory, as the first process of its namespaces."""
     site = Site()
+    try_on_one_machine()
     for procedure in (
         reach_production,
+        inspect_the_cluster,
         renew_under_load,
         renew_expired_certificates,
         rotate_the_data_key,
@@ -357,6 +416,7 @@ def run_inside() -> None:
         restore_from_copies,
         use_up_the_quota,
         add_a_member,
+        replace_at_another_address,
     ):
         start = time.monotonic()
         procedure(site)
