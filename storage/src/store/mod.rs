@@ -212,8 +212,9 @@ pub struct Store {
 
 /// The data shared by the store, its readers and the checkpointer.
 struct Shared {
-    /// Held while one log entry is applied.
-    entry: Mutex<()>,
+    /// Held while one log entry is applied. Between entries it has the position of an entry that a fault has left partly
+    /// applied, if there is one.
+    entry: Mutex<Option<LogPosition>>,
     state: StateLock,
     /// Copies of what every write request checks, so that its thread does not wait for apply.
     is_auth_enabled: AtomicBool,
@@ -267,7 +268,7 @@ impl Store {
         }
         Ok(Self {
             shared: Arc::new(Shared {
-                entry: Mutex::new(()),
+                entry: Mutex::new(None),
                 is_auth_enabled: state.auth.is_enabled().into(),
                 allows_compression: state.allows_compression().into(),
                 has_timeline: state.timeline.is_some().into(),
@@ -358,7 +359,8 @@ impl Store {
     /// [`encode_batch`](crate::command::codec::encode_batch).
     ///
     /// # Errors
-    /// After an error the entry may be partly applied, and the store must not be used again.
+    /// After an error the entry may be partly applied, and the store must not be used again. Its [`Checkpointer`] fails
+    /// from then on.
     pub fn apply_batch(
         &mut self,
         at: LogPosition,
@@ -377,7 +379,9 @@ impl Store {
     ) -> Result<(), Fault> {
         // The entry lock keeps the checkpointer out while the state lock is released. A checkpoint would
         // otherwise store a part of this entry under the position of the previous one.
-        let entry = self.shared.entry.lock();
+        let mut entry = self.shared.entry.lock();
+        // An early return releases the lock, so the position keeps the checkpointer out from then on.
+        *entry = Some(at);
         let is_long = batch.is_long();
         let mut proposals = batch.proposals.into_iter();
         let (mut finished, mut stamp) = (false, batch.stamp);
@@ -437,6 +441,7 @@ impl Store {
                 }
             }
         }
+        *entry = None;
         MutexGuard::unlock_fair(entry);
         Ok(())
     }

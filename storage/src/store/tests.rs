@@ -602,3 +602,39 @@ fn what_is_in_memory_is_read_from_there_wherever_a_batch_begins() {
         assert_eq!(found, all, "from {from}");
     }
 }
+
+#[test]
+fn a_partly_applied_entry_is_never_checkpointed() {
+    let mut fixture = Fixture::new();
+    fixture.run(put("a", "1")).unwrap();
+    let durable = fixture.checkpointer.step(true).unwrap().durable.unwrap();
+    let proposal = |seq| Proposal {
+        id: CommandId {
+            origin: 9,
+            session: 1,
+            seq,
+        },
+        low: 1,
+        command: put("b", "2"),
+    };
+    let entry = encode_batch(&[proposal(1), proposal(2)]);
+    let next = LogPosition {
+        index: durable.index + 1,
+        ..durable
+    };
+    let truncated = entry.slice(..entry.len() - 1);
+    fixture.store.apply_batch(next, &truncated, &mut ()).unwrap_err();
+    assert_eq!(
+        fixture.store.reader().revision(),
+        3,
+        "the first command took effect"
+    );
+
+    let refusal = fixture.checkpointer.step(true).map(drop).unwrap_err();
+    assert!(refusal.to_string().contains("only partly applied"), "{refusal}");
+    let fixture = fixture.reopen();
+    assert_eq!(
+        (fixture.store.applied(), fixture.store.reader().revision()),
+        (Some(durable), 2)
+    );
+}

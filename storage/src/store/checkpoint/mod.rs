@@ -222,7 +222,7 @@ impl Checkpointer {
         durable: bool,
         observe: &dyn Fn(StepEvent),
     ) -> Result<CheckpointStep, Fault> {
-        let mut captured = self.capture(durable, observe);
+        let mut captured = self.capture(durable, observe)?;
         self.note_index_files();
         let dead = self.compaction_step(&captured)?;
         captured.batch.deletes.clone_from(&dead.deletes);
@@ -361,7 +361,7 @@ impl Checkpointer {
     }
 
     /// Captures the changes that the database lacks. Waits until the current log entry is fully applied.
-    fn capture(&mut self, durable: bool, observe: &dyn Fn(StepEvent)) -> Captured {
+    fn capture(&mut self, durable: bool, observe: &dyn Fn(StepEvent)) -> Result<Captured, Fault> {
         let entry = self.shared.entry.try_lock().unwrap_or_else(|| {
             observe(StepEvent::WaitsForApply);
             let entry = self.shared.entry.lock();
@@ -369,6 +369,14 @@ impl Checkpointer {
             entry
         });
         let mut state = self.shared.state.lock();
+        // The state counts the command that failed as applied. After a checkpoint of that state, the replay of the entry
+        // would drop the command as a duplicate.
+        if let Some(at) = *entry {
+            return Err(Fault::Unusable {
+                path: state.tables.path().to_owned(),
+                what: format!("no checkpoint is written, because log entry {at} is only partly applied"),
+            });
+        }
         if state.generation != self.generation {
             self.generation = state.generation;
             self.passed = state.fully_compacted;
@@ -407,14 +415,14 @@ impl Checkpointer {
         let pinned = self.shared.pins.oldest();
         MutexGuard::unlock_fair(state);
         MutexGuard::unlock_fair(entry);
-        Captured {
+        Ok(Captured {
             tables,
             batch,
             remaining,
             written,
             pinned,
             moment,
-        }
+        })
     }
 
     /// Updates the state with what the database now holds. Returns `false` if a snapshot replaced the state
@@ -489,7 +497,7 @@ mod tests {
         }
         let mut behind = Fixture::new();
         behind.run(put("a", "1")).unwrap();
-        let captured = behind.checkpointer.capture(true, &|_| ());
+        let captured = behind.checkpointer.capture(true, &|_| ()).unwrap();
         behind.replace_by(&mut ahead);
         let unwritten = behind.store.reader().unwritten_bytes();
         assert!(
