@@ -220,7 +220,9 @@ pub(super) async fn purge_log(
         // it. `by_count` is derived from the checkpoint, so only `by_bytes` needs the bound.
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
         let upto = upto.filter(|index| Some(*index) > purged);
-        if !is_due && upto.is_none() {
+        if let Some(upto) = upto {
+            receivers.purging(upto);
+        } else if !is_due {
             continue;
         }
         if raft.trigger().snapshot().await.is_err() {

@@ -5,6 +5,7 @@
 //! not catch up either way, so the log is not kept for it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -18,6 +19,8 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 #[derive(Default)]
 pub(crate) struct SnapshotReceivers {
     peers: Mutex<BTreeMap<u64, Receiver>>,
+    /// The newest index that a purge has begun to remove.
+    purged: AtomicU64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,6 +63,16 @@ impl SnapshotReceivers {
             peer,
             sending,
         }
+    }
+
+    /// Records that the log is about to be purged up to `index`. A transfer that begins later cannot prevent that.
+    pub(crate) fn purging(&self, index: u64) {
+        self.purged.fetch_max(index, Ordering::Relaxed);
+    }
+
+    /// Whether the log can still be kept for the receiver of a snapshot at `index`.
+    pub(super) fn has_log_after(&self, index: u64) -> bool {
+        index >= self.purged.load(Ordering::Relaxed)
     }
 
     /// Stops keeping the log for the receivers that need an entry up to `index`, which is being purged. Returns whether there

@@ -30,6 +30,8 @@ pub(super) struct Retries {
     attempts: u32,
     /// Whether the last attempt was given up for lack of space.
     was_given_up: bool,
+    /// Whether an attempt has ended because the log was purged during its handshake.
+    was_overtaken: bool,
 }
 
 impl PeerClient {
@@ -69,6 +71,12 @@ impl PeerClient {
         }
         let mut connection =
             Connection::connect(&self.network.context, self.target, Purpose::Snapshot).await?;
+        // No log is kept during the handshake, because a dead peer would then keep it forever. After a purge beyond `named`,
+        // the peer would need a second snapshot. The next attempt names a newer index, and is sent in any case.
+        if !self.network.snapshot_receivers.has_log_after(named) && !self.retries.was_overtaken {
+            self.retries.was_overtaken = true;
+            return Err(io::Error::other("the log was purged during the handshake"));
+        }
         self.retries.attempts = attempts.saturating_add(1);
         let bound = self.network.context.reply_timeout;
         // Opening the snapshot forces a checkpoint, which can start a purge.

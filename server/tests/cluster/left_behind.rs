@@ -79,12 +79,24 @@ async fn a_member_left_behind_comes_back_through_a_snapshot() {
 /// The install is slow enough for a durable checkpoint, and thus a purge, to happen on the leader meanwhile.
 #[tokio::test]
 async fn one_snapshot_is_enough_under_steady_writes() {
+    catch_up_under_steady_writes(false).await;
+}
+
+#[tokio::test]
+async fn one_snapshot_is_enough_if_the_log_is_purged_during_its_handshake() {
+    catch_up_under_steady_writes(true).await;
+}
+
+async fn catch_up_under_steady_writes(starts_slowly: bool) {
     let mut cluster = Members::start_light(&kelson(), &SHORT_LOG).await;
     let away = (cluster.leader(0).await + 1) % MEMBERS;
     let writer = cluster.client((away + 1) % MEMBERS);
     write_past(&mut cluster, away, "k/away").await;
 
     cluster.spawn_armed(away, "raftBeforeApplySnap=1*sleep(6000)");
+    if starts_slowly {
+        pause_until_a_purge(&cluster, away).await;
+    }
     for part in 0.. {
         assert!(part < PARTS_MAX, "no snapshot is installed");
         write(&writer, "k/meanwhile").await;
@@ -96,6 +108,26 @@ async fn one_snapshot_is_enough_under_steady_writes() {
     cluster.assert_equal_hashes(writer.revision().await).await;
     let log = cluster.log(away);
     assert_eq!(log.matches(INSTALLED).count(), 1, "{log}");
+}
+
+/// Pauses a starting member from the moment at which it listens, so that the leader's handshakes wait for it.
+async fn pause_until_a_purge(cluster: &Members, away: usize) {
+    let address = cluster[away].peer_url.trim_start_matches("http://");
+    eventually("the peer listener", || async {
+        std::net::TcpStream::connect(address).ok()
+    })
+    .await;
+    cluster[away].signal(libc::SIGSTOP);
+    let leader = cluster.leader((away + 1) % MEMBERS).await;
+    let (client, before) = (cluster.client(leader), purges(&cluster.log(leader), 0));
+    write(&client, "k/paused").await;
+    // A transfer that began before the pause holds back purges until it times out.
+    eventually("a purge", || async {
+        client.put_request(put("k/paused", "v")).await.ok()?;
+        (purges(&cluster.log(leader), 0) > before).then_some(())
+    })
+    .await;
+    cluster[away].signal(libc::SIGCONT);
 }
 
 /// Kills the member and writes until the leader's log does not reach back to where it stood.
