@@ -177,7 +177,7 @@ impl LeaderReads {
         let mut commits = raft.data_metrics();
         let mut votes = self.vote_state.watch_vote();
         loop {
-            commits.borrow_and_update();
+            drop(commits.borrow_and_update());
             votes.mark_unchanged();
             let deadline = self.expire(Instant::now());
             // Rounds are open, but this member is not the leader.

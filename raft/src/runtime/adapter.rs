@@ -2,7 +2,7 @@
 //!
 //! It is openraft's tokio runtime, except that in a simulation tasks and random numbers belong to the calling
 //! [`SimProcess`]. Neither lookup is on a hot path: openraft spawns tasks per peer and per leadership, and
-//! draws one number per election timeout.
+//! draws one number per election timeout. The watch channels are [`SmallWatch`], because they are on a hot path.
 
 use std::future::Future;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::sim_process::SimProcess;
+use super::watch::SmallWatch;
 
 /// A tokio runtime for openraft that is aware of simulated processes.
 #[derive(Debug)]
@@ -29,7 +30,7 @@ impl AsyncRuntime for MemberRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Watch = SmallWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
