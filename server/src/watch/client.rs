@@ -32,10 +32,10 @@ impl Library {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         let agent = headers.get(header::USER_AGENT);
         let is_go = agent.is_some_and(|agent| agent.to_str().is_ok_and(|agent| agent.contains("grpc-go/")));
-        match (is_go, headers.contains_key("client-api-version")) {
-            (true, true) => Self::EtcdClient,
-            (true, false) => Self::BareGo,
-            (false, _) => Self::Other,
+        match is_go {
+            true if headers.contains_key("client-api-version") => Self::EtcdClient,
+            true => Self::BareGo,
+            false => Self::Other,
         }
     }
 }

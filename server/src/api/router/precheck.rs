@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::stream::BoxStream;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use kelson_raft::node::{InabilityCause, Node};
 
 use crate::api::services::ServiceContext;
 use crate::api::services::failover::unable_until;
 use crate::rpc::errors::ClientError;
-use crate::rpc::grpc::end_with;
+use crate::rpc::grpc::{CLIENT_API_VERSION, end_with};
+
+/// The metadata with which a call requires a leader. Source: etcd's `MetadataRequireLeaderKey`.
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// How many election timeouts without a leader end a stream that needs one. Source: etcd `maxNoLeaderCnt`.
 const LEADERLESS_ELECTIONS_MAX: u32 = 3;
@@ -63,7 +66,7 @@ pub(crate) fn admit(
 }
 
 fn check_client_version(headers: &HeaderMap) -> Result<(), ClientError> {
-    match headers.get("client-api-version") {
+    match headers.get(CLIENT_API_VERSION) {
         Some(version) if std::str::from_utf8(version.as_bytes()).is_err() => {
             Err(ClientError::InvalidClientApiVersion)
         }
@@ -73,7 +76,7 @@ fn check_client_version(headers: &HeaderMap) -> Result<(), ClientError> {
 
 /// Whether the caller requires a leader. Only the exact value `true`, and only the first one, counts.
 pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
-    headers.get("hasleader").is_some_and(|value| value == "true")
+    headers.get(HAS_LEADER).is_some_and(|value| value == "true")
 }
 
 /// Returns the time without a leader after which a stream that requires one ends.

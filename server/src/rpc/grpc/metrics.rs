@@ -219,7 +219,7 @@ impl GrpcMeters {
 
     fn count_client(&self, shape: Shape, headers: &HeaderMap) {
         let version = headers
-            .get("client-api-version")
+            .get(super::CLIENT_API_VERSION)
             .and_then(|value| value.to_str().ok());
         let version = version.filter(|version| !version.contains(['"', '\\']));
         let version = version.unwrap_or("unknown");

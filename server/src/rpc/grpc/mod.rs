@@ -36,3 +36,6 @@ pub(crate) fn is_endless(path: &str) -> bool {
             | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
     )
 }
+
+/// The metadata in which etcd's Go client names its version. A lookup by a string would parse the name for every call.
+pub(crate) const CLIENT_API_VERSION: http::HeaderName = http::HeaderName::from_static("client-api-version");

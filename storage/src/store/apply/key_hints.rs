@@ -19,7 +19,7 @@ pub(in crate::store) struct KeyHints {
 impl KeyHints {
     /// Looks up the keys that `commands` put.
     pub(crate) fn of<'c>(index: &IndexRoot, commands: impl Iterator<Item = &'c Command>) -> Self {
-        let mut keys: Vec<&[u8]> = Vec::new();
+        let mut keys: Vec<&[u8]> = Vec::with_capacity(crate::store::COMMANDS_PER_LOCK);
         for command in commands {
             match command.inner() {
                 Command::Put(put) => keys.push(&put.key),

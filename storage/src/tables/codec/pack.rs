@@ -86,6 +86,7 @@ impl Packer {
         let mut context = method
             .compresses
             .then(|| self.contexts.lock().pop().unwrap_or_else(CCtx::create));
+        part.packed.reserve_exact(part.rows.len());
         let mut frame = Vec::new();
         let dictionary = method.dictionary.map(|(_, dictionary)| dictionary);
         for (revision, row) in part.rows {
