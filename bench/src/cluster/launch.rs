@@ -166,7 +166,9 @@ impl Launch {
             ])
             .arg(format!("--callgrind-out-file={}", self.profile().display()))
             .arg(&self.binary)
-            .args(["--heartbeat-interval", "1000", "--election-timeout", "10000"]);
+            .args(["--heartbeat-interval", "1000", "--election-timeout", "10000"])
+            // Requests are slow only because of callgrind, so their reports must not be counted.
+            .arg("--warning-unary-request-duration=1h");
         command
     }
 

@@ -269,7 +269,7 @@ async fn kubernetes_updates(cluster: &Cluster, leader: usize) -> anyhow::Result<
 /// Counts bursts of puts to new keys in scattered order, as a saturating load sends them.
 async fn bursts(cluster: &Cluster, channel: &Channel) -> anyhow::Result<Vec<Counts>> {
     let mut keys = (0_u32..).map(|number| Bytes::from(format!("batch/{:012}", number.reverse_bits())));
-    let burst = async |number| {
+    let mut burst = async |number| {
         if number % BURST_PERIODS != 0 {
             return Ok(());
         }
@@ -283,6 +283,10 @@ async fn bursts(cluster: &Cluster, channel: &Channel) -> anyhow::Result<Vec<Coun
             .into_iter()
             .collect()
     };
+    // A new database tries to train a dictionary on its first 2 MiB, and rarely afterwards.
+    for number in 0..REQUESTS {
+        burst(number).await?;
+    }
     count(cluster, "batch", burst).await
 }
 
