@@ -1,4 +1,4 @@
-//! [`LogBound`]: no member may keep a log above the bound that `docs/configuration.md` promises for `--max-wals`.
+//! [`LogBound`]: no member may keep a log above the bound that `docs/internals/settings.md` promises for `--max-wals`.
 //!
 //! A log exceeds the bound for a while until the next checkpoint, and during a snapshot transfer. So the checker reports only a
 //! log that stays too large and is never purged, although its member runs on a working disk.
