@@ -16,4 +16,5 @@ pub(crate) mod runtime;
 pub(crate) mod secret;
 pub(crate) mod socket;
 pub mod version;
+pub(crate) mod woken;
 pub(crate) mod workers;

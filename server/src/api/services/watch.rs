@@ -17,6 +17,7 @@ use kelson_storage::auth::Auth;
 use super::ServiceContext;
 use super::access::Verdict;
 use super::watch_move::{Moves, time_to_move};
+use crate::base::woken::when_woken;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::repeated::RepeatedField;
 use crate::security::auth::Identity;
@@ -43,8 +44,11 @@ pub(crate) fn watch_of(
     let (hub, responses) = context.watch_hub.open_stream_from(client).split();
     Box::pin(WatchSession {
         may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
-        moving: (moves != Moves::Never).then(|| time_to_move(context.clone(), moves, hub.clone()).boxed()),
-        requests: Some(forward_requests(context, client, requests, hub).boxed()),
+        moving: (moves != Moves::Never)
+            .then(|| when_woken(time_to_move(context.clone(), moves, hub.clone()).boxed())),
+        requests: Some(when_woken(
+            forward_requests(context, client, requests, hub).boxed(),
+        )),
         responses,
         ended: false,
     })

@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 
+use crate::base::woken::when_woken;
 use crate::rpc::errors::ClientError;
 
 /// Returns `responses` until `end` resolves, and then that error. Responses that are not sent by then are dropped.
@@ -13,7 +14,7 @@ pub(crate) fn end_with<M: Send + 'static>(
     mut responses: BoxStream<'static, Result<M, ClientError>>,
     end: BoxFuture<'static, ClientError>,
 ) -> BoxStream<'static, Result<M, ClientError>> {
-    let mut end = Some(end);
+    let mut end = Some(when_woken(end));
     Box::pin(stream::poll_fn(move |context| {
         let Some(ending) = &mut end else {
             return Poll::Ready(None);
