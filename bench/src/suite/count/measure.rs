@@ -105,7 +105,7 @@ async fn wake_ups(server: &str, directory: &Path) -> anyhow::Result<Vec<f64>> {
     members.iter().zip(before).map(since).collect()
 }
 
-/// Runs `loads` on one cluster of `server`, in the order of [`LOADS`].
+/// Runs `loads` on `server`, in the order of [`LOADS`].
 pub(super) async fn measure(server: &str, directory: &Path, loads: &[&str]) -> anyhow::Result<Figures> {
     // A watch event is the difference between a watched put and a plain one.
     let has_puts = loads.contains(&"put") || loads.contains(&"watched-put");
@@ -170,6 +170,9 @@ pub(super) async fn measure(server: &str, directory: &Path, loads: &[&str]) -> a
         );
     }
     if loads.contains(&"batch") {
+        // The rows of the other loads would decide whether the index file is written during this one.
+        drop((cluster, channel));
+        let (cluster, _, channel) = start(server, directory, true).await?;
         let puts = REQUESTS / BURST_PERIODS * BURST_PUTS;
         add(
             "put in a full batch",
