@@ -54,7 +54,6 @@ jobs:
       STEP: ${{ matrix.step }}
       # These two keep the builds within a runner's disk.
       CARGO_INCREMENTAL: "0"
-      CARGO_PROFILE_DEV_DEBUG: "false"
     steps:
       - uses: actions/checkout@v6
         with:

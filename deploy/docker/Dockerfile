@@ -10,8 +10,8 @@ COPY . .
 ARG KELSON_COMMIT
 # The default data directory is relative, so a volume at /var/lib/etcd or /var/lib/kelson must hold the working
 # directory.
-RUN cargo build --locked --release --bin kelson \
-    && install -D -m 0755 target/release/kelson /out/usr/local/bin/kelson \
+RUN cargo build --locked --profile packaged --bin kelson \
+    && install -D -m 0755 target/packaged/kelson /out/usr/local/bin/kelson \
     && strip --strip-debug /out/usr/local/bin/kelson \
     && ln -s kelson /out/usr/local/bin/etcd \
     && install -D -m 0644 LICENSE /out/usr/share/doc/kelson/copyright \

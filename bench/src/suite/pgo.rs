@@ -187,7 +187,7 @@ impl Rustc {
     /// as macros, is built without, and only once.
     fn build(&self, directory: &Path, flags: &[String]) -> anyhow::Result<PathBuf> {
         let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-            .args(["build", "--release", "--locked", "--bin", "kelson"])
+            .args(["build", "--profile=packaged", "--locked", "--bin", "kelson"])
             .args(["--target", &self.host, "--target-dir"])
             .arg(directory)
             // Added to the workspace's own flags, which the variable would replace.
@@ -196,7 +196,7 @@ impl Rustc {
             .status()
             .context("cargo")?;
         anyhow::ensure!(status.success(), "cargo build ended with {status}");
-        Ok(directory.join(&self.host).join("release/kelson"))
+        Ok(directory.join(&self.host).join("packaged/kelson"))
     }
 }
 

@@ -10,7 +10,7 @@ use super::architecture::Architecture;
 use crate::commands::succeed;
 
 /// Builds the server of the workspace at `root`, and returns its path. Only a native one can be `profiled`, and it falls back to
-/// a plain release if `llvm-profdata` is missing.
+/// a build without PGO if `llvm-profdata` is missing.
 pub fn server(root: &Path, architecture: Architecture, profiled: bool) -> Result<PathBuf> {
     let mut cargo = cargo::command();
     cargo.current_dir(root);
@@ -28,7 +28,7 @@ pub fn server(root: &Path, architecture: Architecture, profiled: bool) -> Result
     cargo.args([
         "build",
         "--locked",
-        "--release",
+        "--profile=packaged",
         "--package",
         "kelson-server",
         "--target",
@@ -45,7 +45,7 @@ pub fn server(root: &Path, architecture: Architecture, profiled: bool) -> Result
         ]);
     }
     succeed(cargo.arg("--target-dir").arg(&directory))?;
-    Ok(directory.join(target).join("release/kelson"))
+    Ok(directory.join(target).join("packaged/kelson"))
 }
 
 /// Builds `etcdctl` and `etcdutl` from their Go modules. Returns the directory with both, and with their `LICENSE`.
