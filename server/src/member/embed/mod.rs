@@ -38,8 +38,8 @@ pub const MEMBERS_MAX: usize = 9;
 /// How long [`Builder::start`] and [`Cluster::restart`] wait for the next member to serve.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause between two checks of a new cluster's feature level.
-const LEVEL_INTERVAL: Duration = Duration::from_millis(5);
+/// Pause between two checks of a new cluster's feature level and member list.
+const AGREEMENT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Prefixes of the flags that a caller may not pass: the cluster sets them, or they configure a whole process.
 const RESERVED_FLAGS: [&str; 11] = [
@@ -164,7 +164,7 @@ impl Builder {
         };
         cluster.restart()?;
         if self.members + self.replicas > 1 {
-            cluster.await_feature_level()?;
+            cluster.await_agreement()?;
         }
         Ok(cluster)
     }
@@ -357,18 +357,23 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the feature level has risen. It cannot rise while a member is down, so a test that stopped one
-    /// right after startup would otherwise, at random, be refused users and membership changes.
+    /// Waits until all members have the highest feature level and the same member list.
+    ///
+    /// The level cannot rise while a member is down, so a test that stopped one right after startup would otherwise, at
+    /// random, be refused users and membership changes. A member is ready once it knows its own client URLs, so it could
+    /// still list another member without any.
     #[expect(
         clippy::disallowed_methods,
         reason = "this blocks the caller's thread, not a member's runtime"
     )]
-    fn await_feature_level(&self) -> Result<(), Error> {
-        for _ in 0..START_TIMEOUT.as_millis() / LEVEL_INTERVAL.as_millis() {
-            if self.members.iter().all(Member::has_all_features) {
+    fn await_agreement(&self) -> Result<(), Error> {
+        for _ in 0..START_TIMEOUT.as_millis() / AGREEMENT_INTERVAL.as_millis() {
+            let lists = Vec::from_iter(self.members.iter().map(|member| Some(member.node()?.members())));
+            let lists_agree = lists.iter().all(|list| *list == lists[0]);
+            if lists_agree && self.members.iter().all(Member::has_all_features) {
                 return Ok(());
             }
-            std::thread::sleep(LEVEL_INTERVAL);
+            std::thread::sleep(AGREEMENT_INTERVAL);
         }
         Err(Error::Timeout)
     }

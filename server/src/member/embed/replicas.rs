@@ -27,6 +27,7 @@ impl Builder {
             added.map_err(|error| Error::Member(format!("cannot add a replica: {error}")))?;
             cluster.members.push(Member::new(settings));
             cluster.restart()?;
+            cluster.await_agreement()?;
         }
         Ok(cluster)
     }
