@@ -18,6 +18,9 @@ const STREAMS_MAX: u32 = 8;
 /// Longest time in which an ended watch stream comes back. It allows for a login that is turned away first.
 const STREAM_RETURN_MAX: Duration = Duration::from_secs(2);
 
+/// Time after which one more watch stream is ended for a client that keeps coming back. Its other members may have recovered.
+const STREAM_RETRY_AFTER: Duration = Duration::from_secs(10);
+
 /// The recent logins and watch streams of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Returns {
@@ -76,10 +79,18 @@ impl Returns {
         }
     }
 
-    /// Whether enough watch streams were ended on this `occasion`, and all of them have come back.
-    pub(crate) fn streams_keep_coming_back(&self, occasion: Instant) -> bool {
+    /// Whether this member has ended a watch stream of the connection.
+    pub(crate) fn has_ended_streams(&self) -> bool {
+        self.streams.is_some()
+    }
+
+    /// Whether enough watch streams were ended on this `occasion`, and all of them have come back, the last one recently.
+    pub(crate) fn streams_keep_coming_back(&self, occasion: Instant, now: Instant) -> bool {
         (self.streams).is_some_and(|streams| {
-            streams.occasion == occasion && streams.away.0 == 0 && streams.returned >= STREAMS_MAX
+            streams.occasion == occasion
+                && streams.away.0 == 0
+                && streams.returned >= STREAMS_MAX
+                && now - streams.away.1 < STREAM_RETRY_AFTER
         })
     }
 }
@@ -107,8 +118,8 @@ mod tests {
                 _ => now += Duration::from_secs(3),
             }
         }
-        assert!(!returns.streams_keep_coming_back(now), "another occasion");
-        returns.streams_keep_coming_back(occasion)
+        assert!(!returns.streams_keep_coming_back(now, now), "another occasion");
+        returns.streams_keep_coming_back(occasion, now)
     }
 
     #[test]
@@ -116,6 +127,12 @@ mod tests {
         assert!(keeps_coming_back(&"eo".repeat(8)));
         assert!(keeps_coming_back("eeeeeeeeoooooooo"));
         assert!(!keeps_coming_back(&"eo".repeat(7)));
+        assert!(keeps_coming_back("eeeeeeeeoooooooo.."));
+        assert!(
+            !keeps_coming_back("eeeeeeeeoooooooo...."),
+            "another member may have recovered"
+        );
+        assert!(keeps_coming_back("eeeeeeeeoooooooo....eo"));
         assert!(!keeps_coming_back("eeeeeeeeeoooooooo"));
         assert!(
             !keeps_coming_back(&"e.o".repeat(20)),

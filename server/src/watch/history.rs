@@ -4,17 +4,17 @@
 //! watchers of the same keys that resume together share one read and one copy of each event.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kelson_storage::error::{Fault, Rejected};
-use kelson_storage::store::ReadError;
+use kelson_storage::store::{ReadError, StoreReader};
 use parking_lot::Mutex;
 
 use super::encode::Encoder;
 use super::range::WatchedRange;
 use super::schedule::Rank;
-use super::source::Source;
+use super::source::{Source, StoreSource};
 use super::watchers::{Filters, Slot};
 
 /// Approximate bytes of events in one batch, and of the work after which a read serves no further watcher. Two batches fit
@@ -49,6 +49,8 @@ pub(crate) struct Turn {
     pub(crate) interest: Interest,
     /// The first revision that the watcher still needs.
     pub(crate) position: u64,
+    /// The reader to use instead of the hub's source, for as long as it exists.
+    pub(crate) held_history: Weak<StoreReader>,
 }
 
 /// A turn, and what the reader has made of it.
@@ -133,9 +135,10 @@ impl HistoryReader {
     pub(crate) fn read(&self, turns: Vec<Turn>, source: &impl Source) -> Result<Vec<FinishedTurn>, Fault> {
         let mut work_bytes = 0;
         let finish = |turn: Turn| {
-            let outcome = match work_bytes < BATCH_BYTES {
-                true => self.serve(&turn, source, &mut work_bytes)?,
-                false => Outcome::NotServed,
+            let outcome = match turn.held_history.upgrade() {
+                _ if work_bytes >= BATCH_BYTES => Outcome::NotServed,
+                Some(held) => self.serve(&turn, &StoreSource::new((*held).clone()), &mut work_bytes)?,
+                None => self.serve(&turn, source, &mut work_bytes)?,
             };
             Ok((turn, outcome))
         };

@@ -9,7 +9,7 @@
 //! synced watcher, every matching event from its start revision to `next - 1` has been queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use kelson_proto::etcdserverpb::watch_create_request::FilterType;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
@@ -17,9 +17,10 @@ use kelson_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchReques
 use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::cover;
 use kelson_storage::mutant;
+use kelson_storage::store::StoreReader;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::client::Client;
+use super::client::{Client, Library};
 use super::index::GroupIndex;
 use super::permissions;
 use super::range::{EmptyRange, WatchedRange};
@@ -58,6 +59,8 @@ pub(crate) struct Hub {
     /// The open streams. The map's order never affects the order of responses.
     pub(super) streams: HashMap<StreamId, StreamState>,
     pub(super) watchers: WatcherSlab,
+    /// A new watcher of etcd's Go client without a start revision, until [`Hub::note_creation`] has seen it.
+    pub(super) just_created: Option<Slot>,
     pub(super) synced: GroupIndex,
     /// The unsynced watchers, ordered by the first revision that each still needs.
     pub(super) unsynced: BTreeSet<(u64, Slot)>,
@@ -78,6 +81,8 @@ pub(super) struct StreamState {
     /// The auth revision at which the actor was last identified. A user of that name who was added later is another one.
     pub(super) identified_at: u64,
     pub(super) client: Client,
+    /// The reader of the watchers' past events, for as long as it exists. Otherwise they come from the hub's source.
+    pub(super) held_history: Weak<StoreReader>,
     pub(super) watchers: BTreeMap<i64, Slot>,
     /// The first candidate for an automatically assigned watch id. It never decreases.
     next_id: i64,
@@ -92,6 +97,7 @@ impl Hub {
             next: revision + 1,
             streams: HashMap::new(),
             watchers: WatcherSlab::default(),
+            just_created: None,
             synced: GroupIndex::new(),
             unsynced: BTreeSet::new(),
             schedule: Schedule::default(),
@@ -133,6 +139,7 @@ impl Hub {
             actor: None,
             identified_at: u64::MAX,
             client: Client::default(),
+            held_history: Weak::new(),
             watchers: BTreeMap::new(),
             next_id: 0,
         };
@@ -144,6 +151,13 @@ impl Hub {
     pub(crate) fn set_client(&mut self, stream: StreamId, client: Client) {
         if let Some(state) = self.streams.get_mut(&stream) {
             state.client = client;
+        }
+    }
+
+    /// Lets the watchers of `stream` read their past events from `held`.
+    pub(crate) fn set_held_history(&mut self, stream: StreamId, held: Weak<StoreReader>) {
+        if let Some(state) = self.streams.get_mut(&stream) {
+            state.held_history = held;
         }
     }
 
@@ -247,6 +261,7 @@ impl Hub {
 
     fn register(&mut self, stream: StreamId, id: i64, create: Admitted, current: u64) {
         let start = create.start_revision;
+        let state = self.streams.get_mut(&stream).expect("just looked up");
         let slot = self.watchers.add(Watcher {
             stream,
             id,
@@ -258,10 +273,12 @@ impl Hub {
             progress_notify: create.progress_notify,
             quiet: true,
             resume_revision: if start == 0 { current } else { start },
+            replays_at: None,
+            has_returned: state.held_history.strong_count() > 0,
             place: Place::Ended,
         });
-        let state = self.streams.get_mut(&stream).expect("just looked up");
         state.watchers.insert(id, slot);
+        self.just_created = (start == 0 && state.client.library == Library::EtcdClient).then_some(slot);
         if start > current {
             cover!("watch_from_future");
         } else if start > 0 {
@@ -358,10 +375,12 @@ impl Hub {
     }
 
     /// Whether every event up to `next - 1` has been queued for the watcher, and `next - 1` is not before its
-    /// start revision.
+    /// start revision. A watcher that has returned had passed its original start revision.
     fn is_complete(&self, watcher: &Watcher) -> bool {
         match watcher.place {
-            Place::Synced { floor } => floor <= self.next && watcher.start_revision < self.next,
+            Place::Synced { floor } => {
+                floor <= self.next && (watcher.start_revision < self.next || watcher.has_returned)
+            }
             Place::Unsynced { .. } | Place::Ended => false,
         }
     }

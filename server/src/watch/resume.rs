@@ -10,6 +10,9 @@ use super::source::Source;
 use super::stream::StreamId;
 use super::watchers::{Place, Watcher};
 
+/// Most events of one revision that are searched for a new watcher. A larger revision is assumed to concern it.
+const SEARCHED_EVENTS_MAX: usize = 1024;
+
 /// The prospects of the watchers of one stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Resumption {
@@ -17,26 +20,32 @@ pub(crate) struct Resumption {
     pub(crate) oldest_revision: Option<u64>,
     /// Whether a watcher still waits for past events.
     pub(crate) awaits_history: bool,
-    /// Whether a watcher would get an event from just before its creation, as far as the event ring shows.
+    /// Whether a watcher could get an event from just before its creation.
     pub(crate) replays_event: bool,
     /// Whether a watcher starts beyond this member's next revision. Its client has then most likely learned that from another member.
     pub(crate) is_ahead: bool,
 }
 
 impl Hub {
+    /// Records whether the watcher that the last request has created would get an earlier event if it resumed. This cannot wait until
+    /// [`Hub::resumption`], because the ring may have dropped that event by then.
+    pub(crate) fn note_creation(&mut self, source: &impl Source) {
+        if let Some(slot) = self.just_created.take() {
+            let watcher = self.watchers.at_mut(slot);
+            watcher.replays_at = may_have_event(watcher, source).then_some(watcher.resume_revision);
+        }
+    }
+
     /// Returns the prospects of the watchers of `stream`.
-    pub(crate) fn resumption(&self, stream: StreamId, source: &impl Source) -> Resumption {
+    pub(crate) fn resumption(&self, stream: StreamId) -> Resumption {
         let slots = self
             .streams
             .get(&stream)
             .into_iter()
             .flat_map(|state| state.watchers.values());
-        let (mut resumption, mut at_creation) = (Resumption::default(), Vec::new());
+        let mut resumption = Resumption::default();
         for watcher in slots.map(|slot| self.watchers.at(*slot)) {
             match watcher.place {
-                Place::Synced { floor } if watcher.start_revision == 0 && watcher.resume_revision < floor => {
-                    at_creation.push(watcher)
-                }
                 Place::Synced { .. } => {}
                 Place::Unsynced { .. } => resumption.awaits_history = true,
                 Place::Ended => continue,
@@ -44,27 +53,26 @@ impl Hub {
             let oldest = resumption.oldest_revision.unwrap_or(u64::MAX);
             resumption.oldest_revision = Some(oldest.min(watcher.resume_revision));
             resumption.is_ahead |= watcher.start_revision > self.next;
+            resumption.replays_event |= watcher.replays_at == Some(watcher.resume_revision);
         }
-        resumption.replays_event = any_has_event(at_creation, source);
         resumption
     }
 }
 
-/// Whether the ring has an event for one of `watchers` at exactly the revision at which that watcher resumes.
-fn any_has_event(mut watchers: Vec<&Watcher>, source: &impl Source) -> bool {
-    let present = source.present().revision;
-    // The first read that succeeds covers all later revisions, so the ring is copied only once.
-    watchers.sort_unstable_by_key(|watcher| watcher.resume_revision);
-    let read = watchers
-        .iter()
-        .find_map(|watcher| match source.ring(watcher.resume_revision, present) {
-            RingRead::Batches(batches) => Some(batches),
-            RingRead::Behind => None,
-        });
-    let batches = read.unwrap_or_default();
-    watchers.iter().any(|watcher| {
-        let found = batches.binary_search_by_key(&watcher.resume_revision, |batch| batch.revision);
-        let mut events = found.iter().flat_map(|place| &batches[*place].events);
-        events.any(|event| watcher.range.span().contains(&event.key) && watcher.filters.pass(event.kind))
+/// Whether `watcher` may have an event at exactly the revision at which it resumes.
+fn may_have_event(watcher: &Watcher, source: &impl Source) -> bool {
+    let revision = watcher.resume_revision;
+    // That is the revision of an empty store.
+    if revision <= 1 {
+        return false;
+    }
+    let RingRead::Batches(batches) = source.ring(revision, revision) else {
+        return true;
+    };
+    batches.first().is_none_or(|batch| {
+        let mut events = batch.events.iter();
+        events.len() > SEARCHED_EVENTS_MAX
+            || events
+                .any(|event| watcher.range.span().contains(&event.key) && watcher.filters.pass(event.kind))
     })
 }

@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use futures::Stream;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kelson_raft::metrics::Gauge;
+use kelson_storage::store::StoreReader;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc, oneshot};
 
 use super::client::Client;
@@ -28,6 +29,8 @@ pub(crate) type StreamId = u64;
 pub(crate) enum Message {
     /// A stream was opened, by this client.
     Open(StreamId, Arc<SendQueue>, Client),
+    /// The stream's watchers may read their past events from this reader.
+    HeldHistory(StreamId, Weak<StoreReader>),
     /// A stream was dropped.
     Close(StreamId),
     /// The client sent a request.
@@ -161,6 +164,12 @@ impl WatchRequests {
         reason: impl Into<String>,
     ) -> Result<(), WatchRequestError> {
         self.send(Request::Denied(request, reason.into())).await
+    }
+
+    /// Lets the stream's watchers read their past events from `held`, for as long as that reader exists.
+    pub(crate) fn use_held_history(&self, held: Weak<StoreReader>) {
+        // A stopped hub ends the stream.
+        let _ = self.hub.send(Message::HeldHistory(self.id, held));
     }
 
     /// Returns what would happen to the stream's watchers if the client created them again; `None` if the hub has stopped.

@@ -267,16 +267,18 @@ impl<S: Source> HubTask<S> {
                 self.hub.set_client(stream, client);
                 self.schedule_progress(stream);
             }
+            Message::HeldHistory(stream, held) => self.hub.set_held_history(stream, held),
             Message::Close(stream) => self.hub.close(stream),
             Message::Request(stream, request, permit) => {
                 self.enforce_permissions();
                 let present = self.source.present();
                 self.hub.request(stream, request, Some(permit), present);
+                self.hub.note_creation(&*self.source);
             }
             Message::Drained(stream) => self.hub.drained(stream),
             Message::Resumption(stream, reply) => {
                 // The stream may have been dropped.
-                let _ = reply.send(self.hub.resumption(stream, &*self.source));
+                let _ = reply.send(self.hub.resumption(stream));
             }
             Message::Slowest(reply) => drop(reply.send(self.hub.slowest())),
         }

@@ -67,6 +67,7 @@ impl Hub {
                 rank,
                 interest,
                 position,
+                held_history: streams[&watcher.stream].held_history.clone(),
             }
         };
         taken.into_iter().map(turn).collect()

@@ -31,6 +31,10 @@ pub(crate) struct Watcher {
     pub(crate) quiet: bool,
     /// A revision at or before the one from which etcd's Go client would resume the watcher, after all queued responses.
     pub(crate) resume_revision: u64,
+    /// The revision of the watcher's creation, if resuming there could deliver an event that preceded the watcher.
+    pub(crate) replays_at: Option<u64>,
+    /// Whether the watcher continues one whose stream this member has ended.
+    pub(crate) has_returned: bool,
     /// The watcher's delivery state.
     pub(crate) place: Place,
 }

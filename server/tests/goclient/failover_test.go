@@ -7,11 +7,15 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 )
 
 // These tests leave member 0 without a quorum. A client that has no other endpoint must lose nothing by being turned away.
@@ -95,19 +99,104 @@ func TestQuietWatcherBehindACompactionOutlastsAnOutage(t *testing.T) {
 	check(t, receive(resumable, 1))
 }
 
+func TestWatcherThatWasSentAwayResumesBehindANewCompaction(t *testing.T) {
+	c := startCluster(t)
+	ctx, other := within(t), c.client(0)
+	// The client opens its second stream late, as it does when it has to log in first.
+	var streams atomic.Int32
+	compacted, release := context.WithCancel(ctx)
+	defer release()
+	config := c.config(c.endpoints[0])
+	config.DialOptions = []grpc.DialOption{grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc,
+		conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+		if streams.Add(1) > 1 {
+			<-compacted.Done()
+		}
+		return open(ctx, desc, conn, method, options...)
+	})}
+	client := must(clientv3.New(config))(t)
+	defer client.Close()
+	quiet, busy := must(watch(ctx, client, "quiet"))(t), must(watch(ctx, client, "busy"))(t)
+	c.loseQuorum()
+	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 1 })
+
+	c.start(1)
+	first := must(other.Put(ctx, "busy", "1"))(t).Header.Revision
+	must(other.Compact(ctx, must(other.Put(ctx, "busy", "2"))(t).Header.Revision))(t)
+	if response := <-other.Watch(ctx, "busy", clientv3.WithRev(first)); !errors.Is(response.Err(), rpctypes.ErrCompacted) {
+		t.Errorf("a watcher that was not sent away: %v", response.Err())
+	}
+	release()
+	check(t, receive(busy, 2))
+	last := must(other.Put(ctx, "quiet", ""))(t).Header.Revision
+	check(t, receive(quiet, 1))
+
+	// The open stream does not keep the history.
+	must(other.Compact(ctx, last, clientv3.WithCompactPhysical()))(t)
+	if response := <-client.Watch(ctx, "busy", clientv3.WithRev(first)); !errors.Is(response.Err(), rpctypes.ErrCompacted) {
+		t.Errorf("a later watcher: %v", response.Err())
+	}
+}
+
 func TestWatchThatBeganBehindAWriteDoesNotGetThatWriteAfterAnOutage(t *testing.T) {
 	c := startCluster(t)
 	ctx, client := within(t), c.client(0)
 	must(client.Put(ctx, "key", "before"))(t)
-	changes := must(watch(ctx, client, "key"))(t)
+	early := must(watch(ctx, client, "key"))(t)
 	// This stream can resume, so the count shows that the member has begun to end streams.
 	must(watch(ctx, c.client(0), "other"))(t)
+	// These writes push the first one out of the event ring.
+	fill(ctx, t, client, "filler", 8, noise(1, 1<<20))
+	must(client.Put(ctx, "late", "before"))(t)
 	c.loseQuorum()
+	late := must(watch(ctx, c.client(0), "late"))(t)
 	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 4 })
 	c.start(1)
-	must(client.Put(ctx, "key", "after"))(t)
-	if value := string((<-changes).Events[0].Kv.Value); value != "after" {
-		t.Errorf("the first event has the value %q", value)
+	for key, changes := range map[string]clientv3.WatchChan{"key": early, "late": late} {
+		must(client.Put(ctx, key, "after"))(t)
+		if value := string((<-changes).Events[0].Kv.Value); value != "after" {
+			t.Errorf("the first event of %s has the value %q", key, value)
+		}
+	}
+}
+
+func TestWatcherThatWasSentAwayGetsProgressWithoutAFurtherWrite(t *testing.T) {
+	c := startCluster(t)
+	ctx, client := within(t), c.client(0)
+	changes := must(watch(ctx, client, "key"))(t)
+	must(client.Put(ctx, "key", ""))(t)
+	check(t, receive(changes, 1))
+	c.loseQuorum()
+	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 2 })
+	for {
+		check(t, client.RequestProgress(ctx))
+		select {
+		case response := <-changes:
+			if !response.IsProgressNotify() {
+				t.Fatalf("no progress notification: %v", response.Err())
+			}
+			return
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+func TestKeepAliveStreamIsSentAwayWithoutAQuorumButNotDuringASlowElection(t *testing.T) {
+	slowDisks := []string{"GOFAIL_FAILPOINTS=raftBeforeSave=sleep(300)"}
+	c := startClusterWith(t, setup{flags: []string{"--election-timeout=3000"}, environment: slowDisks})
+	ctx := within(t)
+	leader := c.leader(ctx)
+	client := c.client((leader + 1) % members)
+	renewal := &pb.LeaseKeepAliveRequest{ID: int64(must(client.Grant(ctx, 600))(t).ID)}
+	stream := must(pb.NewLeaseClient(client.ActiveConnection()).LeaseKeepAlive(ctx))(t)
+	check(t, c.processes[leader].Signal(syscall.SIGSTOP))
+	must(client.Get(ctx, "key"))(t)
+	check(t, stream.Send(renewal))
+	must(stream.Recv())(t)
+
+	c.kill((leader + 2) % members)
+	if _, err := stream.Recv(); err == nil || !strings.Contains(err.Error(), "unable to serve") {
+		t.Errorf("the stream of a member without a quorum: %v", err)
 	}
 }
 

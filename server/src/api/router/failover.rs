@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::stream::BoxStream;
 use http::HeaderMap;
-use kelson_raft::node::InabilityCause;
+use kelson_raft::node::{Inability, InabilityCause, Node};
 use tokio::time::Instant;
 
 use super::precheck::leaderless_limit;
@@ -19,6 +19,9 @@ use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::{end_with, timeout};
 use crate::security::auth::Peer;
 use crate::watch::Library;
+
+/// The pause between two reports of a peer; see [`kelson_raft::node::PeerStatus`].
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a call is treated while this member is unable to serve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,6 +108,9 @@ pub(super) fn applies_to(context: &ServiceContext, library: Library) -> bool {
 
 /// Ends a keepalive stream of the Go client once this member has no contact with a leader. A stalled disk does not end it, because
 /// renewals need none.
+///
+/// The stream stays while this member reaches a quorum, as in an election. The client's next endpoint could be the frozen leader, on
+/// which its leases would expire.
 pub(super) fn guard_keep_alive<M: Send + 'static>(
     context: &ServiceContext,
     responses: BoxStream<'static, Result<M, ClientError>>,
@@ -115,13 +121,29 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
         Instant::now(),
     );
     let end = async move {
-        unable_until(&node, |state| {
-            (state.cause == InabilityCause::NoLeader).then(|| state.since.max(opened) + brief_wait(&node))
-        })
-        .await;
+        let due = |state: Inability| {
+            let earliest = state.since.max(opened) + brief_wait(&node);
+            let due = reaches_quorum_until(&node).map_or(earliest, |until| until.max(earliest));
+            (state.cause == InabilityCause::NoLeader).then_some(due)
+        };
+        // Reports that have arrived during the wait postpone its end.
+        while due(unable_until(&node, due).await) > Some(Instant::now()) {}
         failover.turn_away_stream()
     };
     end_with(responses, end.boxed())
+}
+
+/// Returns when the newest reports of a quorum become overdue; `None` if no quorum has reported.
+fn reaches_quorum_until(node: &Node) -> Option<Instant> {
+    let mut voters = node.members();
+    voters.retain(|member| !member.is_learner);
+    let mut reported = Vec::from_iter(voters.iter().map(|voter| match voter.id == node.id() {
+        true => Some(Instant::now()),
+        false => node.peer_status(voter.id).map(|status| status.at),
+    }));
+    reported.sort_unstable();
+    let by_quorum = (*reported.iter().rev().nth(voters.len() / 2)?)?;
+    Some(by_quorum + REPORT_INTERVAL + node.election_timeout() / 2)
 }
 
 #[cfg(test)]

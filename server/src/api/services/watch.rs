@@ -39,9 +39,13 @@ pub(crate) fn watch_of(
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
     let credentials = context.caller.credentials.as_ref();
-    let remote = credentials.and_then(|credentials| credentials.peer()?.address());
+    let peer = credentials.and_then(|credentials| credentials.peer());
+    let remote = peer.and_then(|peer| peer.address());
     let client = Client { remote, library };
     let (hub, responses) = context.watch_hub.open_stream_from(client).split();
+    if peer.is_some_and(|peer| peer.returns().has_ended_streams()) {
+        hub.use_held_history(context.shared.held_history.reader());
+    }
     Box::pin(WatchSession {
         may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
         moving: (moves != Moves::Never)

@@ -68,16 +68,18 @@ pub(super) async fn time_to_move(
         let is_compacted = watchers
             .oldest_revision
             .is_some_and(|oldest| Some(oldest) < context.reader().compacted());
-        // A stream that was opened on a stale member has begun in the past anyway.
-        let would_replay = watchers.replays_event && opened < state.since;
-        let comes_back = peer.is_some_and(|peer| peer.returns().streams_keep_coming_back(state.since));
+        let comes_back = peer.is_some_and(|peer| {
+            peer.returns()
+                .streams_keep_coming_back(state.since, Instant::now())
+        });
         let has_no_other_member = comes_back && !watchers.is_ahead;
-        if watchers.awaits_history || is_compacted || would_replay || has_no_other_member {
+        if watchers.awaits_history || is_compacted || watchers.replays_event || has_no_other_member {
             continue;
         }
         if let Some(peer) = peer {
             peer.returns().stream_ended(state.since, Instant::now());
         }
+        context.shared.held_history.expect_return();
         return context.shared.failover.turn_away_stream();
     }
 }
