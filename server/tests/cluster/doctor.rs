@@ -315,3 +315,23 @@ async fn a_member_that_has_left_its_peer_url_is_named_until_the_list_is_updated(
     cluster.wait_until_healthy().await;
     no_fault(&cluster).await;
 }
+
+#[tokio::test]
+async fn two_processes_with_one_member_id_are_a_fault_and_two_urls_of_one_member_are_not() {
+    let mut cluster = Members::prepared(&kelson(), &[]);
+    // The ids follow from the advertised peer URL, whose default is the same on every machine.
+    let peer_url = cluster[0].peer_url.clone();
+    for member in 0..2 {
+        cluster[member].initial_cluster = format!("{}={peer_url}", cluster[member].name);
+        cluster.set_flag(member, "initial-advertise-peer-urls", &peer_url);
+        cluster.spawn(member);
+    }
+    cluster.wait_until_healthy().await;
+    let alias = cluster.endpoint(0).replace("127.0.0.1", "localhost");
+    for (second, is_split) in [(cluster.endpoint(1), true), (alias.as_str(), false)] {
+        let endpoints = format!("--endpoints={},{second}", cluster.endpoint(0));
+        let output = command(kelson()).args(["doctor", &endpoints]).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(printed.contains("the same member id"), is_split, "{printed}");
+    }
+}

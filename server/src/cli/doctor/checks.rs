@@ -74,6 +74,20 @@ pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
     endpoints.chain(members).collect()
 }
 
+/// Returns a fault for each pair of processes that take themselves for the same member.
+pub(super) fn twins(survey: &ClusterReports) -> Vec<Finding> {
+    let remedy = "Choose the one whose data is wanted. Save a snapshot of the other, stop it, delete its data, and add it as a new \
+                  member. If no data is wanted, see docs/production.md#start-over.";
+    let findings = survey.twins.iter().map(|(one, other)| {
+        let text = format!(
+            "{one} and {other} have the same member id, but separate data. Each was first started alone with the same settings, \
+             or one runs on a copy of the other's data."
+        );
+        Finding::new(Fault, "split", None, text, remedy)
+    });
+    findings.collect()
+}
+
 /// Returns the finding that a member does not serve yet. `has_quorum` says that other members do.
 pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bool) -> Finding {
     let (cause, mut remedy) = wait.explain();

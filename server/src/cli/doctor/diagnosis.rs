@@ -12,6 +12,10 @@ use crate::base::problem_kind::ProblemKind;
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
 pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {
+    // The other checks tell members apart by their ids, so their remedies would mislead.
+    if !survey.twins.is_empty() {
+        return [checks::twins(survey), checks::silence(survey)].concat();
+    }
     let sides = sides::divide(&survey.reports);
     let (mut findings, compared) = (checks::silence(survey), compare(&sides, survey));
     let has_quorum = sides.first().is_some_and(Side::serves);

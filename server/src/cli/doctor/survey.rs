@@ -18,6 +18,8 @@ pub(super) struct ClusterReports {
     pub reports: Vec<Report>,
     /// The given endpoints that have not responded, and why.
     pub failed_endpoints: Vec<(Url, String)>,
+    /// Pairs of given endpoints at which different processes have the same cluster id and member id.
+    pub twins: Vec<(Url, Url)>,
     pub waiting: Vec<Waiting>,
     /// The listed members without a report, and why.
     pub unchecked: Vec<(Member, String)>,
@@ -34,18 +36,22 @@ pub(super) struct Waiting {
 /// Asks `endpoints`, and then the other members at the URLs that they advertise. Last, it has each member dial its peers.
 pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterReports {
     // The URL that has given each report.
-    let mut sources = Vec::new();
+    let mut sources = Vec::<Url>::new();
     let mut survey = ClusterReports::default();
     for (url, report) in endpoints
         .iter()
         .zip(join_all(endpoints.iter().map(|url| fetch(reports, url))).await)
     {
         match report {
-            Ok(report) if survey.reports.iter().any(|seen| ids(seen) == ids(&report)) => {}
-            Ok(report) => {
-                survey.reports.push(report);
-                sources.push(url.clone());
-            }
+            Ok(report) => match survey.reports.iter().position(|seen| ids(seen) == ids(&report)) {
+                // One member can have several URLs, but only one name.
+                Some(seen) if survey.reports[seen].name == report.name => {}
+                Some(seen) => survey.twins.push((sources[seen].clone(), url.clone())),
+                None => {
+                    survey.reports.push(report);
+                    sources.push(url.clone());
+                }
+            },
             Err(NoReport::Waits(wait)) => survey.waiting.push(Waiting {
                 url: url.clone(),
                 member_id: None,
