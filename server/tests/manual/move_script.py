@@ -122,6 +122,7 @@ def mistakes_are_refused_while_etcd_serves() -> None:
     changes_nothing(f"{move} --data-dir=", "--data-dir is missing", 2)
     changes_nothing(f"{move} --data-dir /var/lib/etcd", "does not keep its data in")
     changes_nothing(f"{move} --wal-dir ''", "Correct --wal-dir")
+    assert "to the log" not in attempt(f"kelson-move {move} --wal-dir ''")[1]
     changes_nothing(f"{move} --unit other", "other.service is not installed")
     for cause, text, remedy in [
         ("mkdir -p /var/lib/kelson/member", "hold a member", "rmdir /var/lib/kelson/member"),
