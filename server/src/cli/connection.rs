@@ -139,6 +139,11 @@ pub(super) fn is_refused(error: &(dyn Error + 'static)) -> bool {
     kinds.any(|kind| [io::ErrorKind::ConnectionRefused, io::ErrorKind::NotFound].contains(&kind))
 }
 
+/// Whether `error` says that an established connection has failed.
+pub(super) fn is_broken(error: &(dyn Error + Send + Sync + 'static)) -> bool {
+    causes(error).any(|cause| cause.is::<hyper::Error>() || cause.is::<h2::Error>())
+}
+
 /// Returns the real cause of `error` if that is the scheme of `url`. The libraries report only that they could not parse the
 /// other protocol, so this tries a handshake with an endpoint that has broken off a connection without TLS. It sends no request.
 pub(super) async fn scheme_mistake(url: &Url, error: &(dyn Error + Send + Sync + 'static)) -> Option<String> {
@@ -152,8 +157,7 @@ pub(super) async fn scheme_mistake(url: &Url, error: &(dyn Error + Send + Sync +
             )
         });
     }
-    let is_broken = causes(error).any(|cause| cause.is::<hyper::Error>() || cause.is::<h2::Error>());
-    if !is_broken {
+    if !is_broken(error) {
         return None;
     }
     let secure = Url::parse(&with_scheme("https", "unixs")).ok()?;

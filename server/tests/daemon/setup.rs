@@ -226,10 +226,7 @@ fn a_command_that_fails_changes_nothing() {
     let before = workstation.files();
     for (script, words) in [
         ("kelson init c m1=10.0.0.1", "is not empty"),
-        (
-            "kelson init c --archive-url s3://other",
-            "already sets ETCD_ARCHIVE_URL",
-        ),
+        ("kelson init c --archive-url other", "invalid --archive-url"),
         ("kelson init m1=10.0.0.1 m2=10.0.0.2", "the directory comes first"),
         ("kelson init new", "NAME=ADDRESS"),
         ("kelson init new m1=a M1=b", "two members have the name"),
@@ -258,6 +255,30 @@ fn a_command_that_fails_changes_nothing() {
         assert!(error.contains(words), "{script}: {error}");
         assert!(workstation.files() == before, "{script}");
     }
+}
+
+#[test]
+fn a_wrong_url_or_secret_of_the_archive_is_corrected_by_a_second_run() {
+    let workstation = Workstation::after(
+        "AWS_ENDPOINT_URL=https://wrong AWS_SECRET_ACCESS_KEY='a wrong' kelson init c m1=a m2=b --archive-url s3://wrong
+        echo AWS_ACCESS_KEY_ID=own >> c/m2/kelson.env; mv c/archive.key .",
+    );
+    let recipients = workstation.run("grep RECIPIENT c/*/kelson.env");
+    assert_eq!(
+        workstation.changes("AWS_SECRET_ACCESS_KEY=right kelson init c --archive-url s3://right"),
+        "c/cluster.env c/m1/kelson.env c/m2/kelson.env"
+    );
+    assert!(
+        !workstation
+            .run("cat c/cluster.env c/*/kelson.env")
+            .contains("wrong")
+    );
+    assert_eq!(workstation.run("grep RECIPIENT c/*/kelson.env"), recipients);
+    assert_eq!(
+        workstation
+            .run(". c/m2/kelson.env; echo $ETCD_ARCHIVE_URL $AWS_ACCESS_KEY_ID $AWS_SECRET_ACCESS_KEY"),
+        "s3://right own right\n"
+    );
 }
 
 #[test]

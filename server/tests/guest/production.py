@@ -77,8 +77,8 @@ def follow_the_page(guest: Guest) -> None:
         guest.run(on_machine(address, "dpkg --install /input/kelson.deb"))
     outputs = []
     scripts = blocks("production.md")
-    # There is no fourth machine.
-    del scripts["Install 1"], scripts["Add a member 1"]
+    # There is no fourth machine, and later checks need the data.
+    del scripts["Install 1"], scripts["Add a member 1"], scripts["Start over 1"]
     for script in scripts.values():
         if script.startswith("# On each machine"):
             outputs += [guest.run(on_machine(address, script)) for address in ADDRESSES]

@@ -154,6 +154,8 @@ def reach_production(site: Site) -> None:
     expect("health", site.workstation.run(f"curl -sSf --cacert client-ca.crt {client} https://10.0.0.1:2379/health"))
     for credentials in ("", peer, "--cert m2/server.crt --key m2/server.key"):
         site.fails(f"curl -sS --cacert client-ca.crt {credentials} https://10.0.0.1:2379/health")
+    for _ in range(10):
+        expect("give --cert and --key", site.fails("env -u ETCDCTL_CERT -u ETCDCTL_KEY kelson get key"))
     expect("unknown ca", site.fails(f"curl -sS --cacert peer-ca.crt {client} https://10.0.0.1:2380/version"))
     expect("kelson_auth_enabled 1", site.workstation.run("curl -sSf http://10.0.0.1:2381/metrics"))
 
@@ -257,6 +259,19 @@ def rotate_the_data_key(site: Site) -> None:
     assert [machine.run("cat /etc/kelson/data.keys") for machine in site.machines] == [keys] * 3
     eventually("the conversion", lambda: "converting" not in site.workstation.run("kelson status"))
     site.workstation.run('rm old.keys; sed -i 2d data.keys; for COPY in */data.keys; do cp data.keys "$COPY"; done; ./push --restart')
+
+
+def change_a_setting_while_members_are_down(site: Site) -> None:
+    down = site.machines[2]
+    # The machine has kept only its data, as after a new installation of its system.
+    down.run("systemctl stop kelson; rm /etc/kelson/*")
+    expect("Copied the files of m3 to 10.0.0.3", site.workstation.run("./push m3"))
+    expect("not a member", site.fails("./push m1 m9"))
+    expect("m3 did not start", site.fails("sed -i '$aETCD_QUOTA_BACKEND_BYTES=8gigs' m?/kelson.env; ./push --restart"))
+    site.put("despite-a-wrong-setting")
+    for machine in site.machines[:2]:
+        machine.run("systemctl stop kelson")
+    site.workstation.run("sed -i /8gigs/d m?/kelson.env; ./push m1 m2 m3 --restart")
 
 
 def add_again(site: Site, machine: Machine, *, is_second: bool = False) -> None:
@@ -393,9 +408,14 @@ def start_over_with_ipv6(site: Site) -> None:
         address = machine.address.replace("10.0.0.", "fd00::")
         Path("machines", address).symlink_to(machine.address)
         machine.run(f"ip address add {address}/64 dev eth0 nodad")
-    for machine in site.machines:
-        machine.run("systemctl stop kelson; rm -r /var/lib/kelson")
     site.workstation.run("mkdir ~/ipv6; cd ~/ipv6\n" + BLOCKS["Create the cluster's files 1"].replace("10.0.0.", "fd00::"))
+    first = site.machines[0]
+    settings = first.run("cat /etc/kelson/*")
+    expect("already runs on this machine", site.fails("./start"))
+    first.run("systemctl stop kelson")
+    expect("holds the data of another cluster", site.fails("./start"))
+    assert first.run("cat /etc/kelson/*") == settings
+    site.follow("Start over 1")
     expect("Checked m1, m2, m3. Faults: 0.", site.follow("Start and check 1"))
     expect("OK", site.workstation.run("etcdctl put key value"))
 
@@ -410,6 +430,7 @@ def run_inside() -> None:
         renew_under_load,
         renew_expired_certificates,
         rotate_the_data_key,
+        change_a_setting_while_members_are_down,
         lose_a_member,
         lose_the_quorum,
         restore_from_the_archive,

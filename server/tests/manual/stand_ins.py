@@ -126,6 +126,10 @@ def main() -> None:
                 stop()
             start()
             wait_until_ready()
+        case ["systemctl", "is-active", "kelson"]:
+            state = "inactive" if not RUNNING.exists() else "active" if RESULT.read_text() == "ready" else "activating"
+            print(state)
+            sys.exit(0 if state == "active" else 3)
         case ["systemctl", "stop", "kelson"]:
             stop()
         case ["journalctl", "-u", "kelson", "-n", count]:

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::api::client::{Access, Client, Dialer, cause};
-use crate::cli::connection::{is_refused, scheme_mistake};
+use crate::cli::connection::{is_broken, is_refused, scheme_mistake};
 
 /// How long endpoints that refuse connections are dialed again, without `--dial-timeout`. Source: etcdctl's default for that flag.
 const REDIAL_TIME_DEFAULT: Duration = Duration::from_secs(2);
@@ -120,6 +120,7 @@ async fn connect(dialer: &Dialer, patience: Duration) -> Result<Client, NoSessio
 /// cause for each endpoint, and whether one of them may be starting.
 async fn choose(dialer: &Dialer) -> Result<Client, (String, bool)> {
     let clients = (dialer.access.endpoints.iter()).map(|url| dialer.client(&Handle::current(), url));
+    let lacks_certificate = dialer.access.tls.key_pair.is_none();
     let mut probes: FuturesUnordered<_> = clients.map(probe).collect();
     let (mut learner, mut leaderless, mut causes, mut may_be_starting) = (None, None, Vec::new(), false);
     while let Some((client, is_learner)) = probes.next().await {
@@ -132,6 +133,11 @@ async fn choose(dialer: &Dialer) -> Result<Client, (String, bool)> {
                 may_be_starting |= is_refused(&status);
                 causes.push(match scheme_mistake(&client.url, &status).await {
                     Some(mistake) => format!("{}: {mistake}", client.url),
+                    // In TLS 1.3, the member's refusal follows the handshake, and the end of the connection can hide it.
+                    None if lacks_certificate && client.url.is_tls() && is_broken(&status) => format!(
+                        "{} (if the member requires a client certificate, give --cert and --key)",
+                        failure(&client, &status)
+                    ),
                     None => failure(&client, &status),
                 });
             }

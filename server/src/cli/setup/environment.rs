@@ -108,6 +108,18 @@ pub(super) fn with(text: String, settings: &[(&str, String)]) -> String {
     lines.join("\n") + "\n"
 }
 
+/// Returns the text of either file without the lines that set one of `names`. A line stays unless its value
+/// is [`quoted`], because it may set further variables.
+pub(super) fn without(text: &str, names: &[&str]) -> String {
+    let is_removed = |line: &str| {
+        let line = line.trim_start_matches("export ");
+        let value = line.split_once('=').map_or("", |(_, value)| value.trim());
+        names.contains(&name_in(line)) && shell_word(value.trim_matches('\'')) == value
+    };
+    let kept = text.lines().filter(|line| !is_removed(line));
+    kept.flat_map(|line| [line, "\n"]).collect()
+}
+
 /// Returns `text` as one word of a shell's command.
 pub(super) fn shell_word(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=+,@%".contains(&byte);

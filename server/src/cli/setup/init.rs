@@ -28,6 +28,9 @@ const BUCKET_VARIABLES: [&str; 4] = [
 
 const ARCHIVE_KEY: &str = "archive.key";
 
+/// The setting with the public key for which a member encrypts the archive.
+const RECIPIENT: &str = "ETCD_ARCHIVE_RECIPIENT";
+
 #[rustfmt::skip]
 pub(in crate::cli) const COMMAND: Command = Command {
     name: "init",
@@ -36,7 +39,7 @@ pub(in crate::cli) const COMMAND: Command = Command {
     about: "Write into the new directory DIR all that a cluster with mutual TLS and encryption at rest needs, and print the next \
             steps. It contacts nothing. An ADDRESS is an IP address or a host name. For example:\n\
             kelson init my-cluster m1=10.0.0.1 m2=10.0.0.2 m3=db3.example.com\n\
-            With --archive-url and no members, add the archive to the cluster in DIR.",
+            With --archive-url and no members, add the archive to the cluster in DIR, or correct its URL and variables.",
     takes: Takes::Between(1, usize::MAX, "a directory, and NAME=ADDRESS for each member"),
     flags: &[&[
         Flag::value("archive-url", "", "Continuous backup to s3://BUCKET/PATH or file:///PATH. For a bucket, AWS_ENDPOINT_URL, AWS_REGION, \
@@ -61,12 +64,12 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             "it requires NAME=ADDRESS for each member, such as m1=10.0.0.1",
         )),
         ([], Some(archive)) => {
-            add_archive(Directory::open(&arguments.file())?, archive)?;
+            set_archive(Directory::open(&arguments.file())?, archive)?;
             Ok(write!(
                 output,
-                "Added the archive to the settings in {shown}. Without {ARCHIVE_KEY} no backup can be restored, so keep a copy \
-                 of it in a safe place.\n{notes}\nNext, in that directory, run these commands, and then restart the members one at a time:\n\n  \
-                 . ./cluster.env\n  ./push\n"
+                "Wrote the archive's settings. Without {ARCHIVE_KEY} no backup can be restored, so keep a copy \
+                 of it in a safe place.\n{notes}\nNext, in the cluster's directory, run these commands. They restart the members one at a time:\n\n  \
+                 . ./cluster.env\n  ./push --restart\n"
             )?)
         }
         (members, archive) => {
@@ -127,30 +130,38 @@ fn create(mut directory: Directory, members: &[Member], archive: Option<Archive>
     directory.commit()
 }
 
-fn add_archive(mut directory: Directory, archive: Archive) -> Result<(), String> {
-    let recipient = match directory.has(ARCHIVE_KEY) {
-        true => read_archive_key(&directory)?,
-        false => create_archive_key(&mut directory),
-    };
-    let variables = format!(
-        "{}\n{}",
-        directory.read_text("cluster.env")?.trim_end(),
-        archive.exports()
-    );
-    directory.replace("cluster.env", variables);
-    let settings = archive.settings(recipient);
+/// Sets the archive's URL and variables, in place of those from an earlier run. Members keep the key that they encrypt for.
+fn set_archive(mut directory: Directory, archive: Archive) -> Result<(), String> {
+    let mut files = Vec::new();
     for member in directory.members()? {
         let path = format!("{member}/{MEMBER_SETTINGS}");
-        let text = directory.read_text(&path)?;
-        for name in ["ETCD_ARCHIVE_URL", "ETCD_ARCHIVE_RECIPIENT"] {
-            if environment::value(&text, name).is_some() {
-                return Err(format!(
-                    "{} already sets {name}; edit it there",
-                    directory.show(&path)
-                ));
-            }
-        }
-        directory.replace(&path, environment::with(text, &settings));
+        files.push((directory.read_text(&path)?, path));
+    }
+    let recipient = match files
+        .iter()
+        .find_map(|(text, _)| environment::value(text, RECIPIENT))
+    {
+        Some(in_use) => quoted(RECIPIENT, in_use)?,
+        None if directory.has(ARCHIVE_KEY) => read_archive_key(&directory)?,
+        None => create_archive_key(&mut directory),
+    };
+    let variables = directory.read_text("cluster.env")?;
+    // Variables that only the members have were added by the user, and stay.
+    let mut outdated = Vec::from(BUCKET_VARIABLES);
+    outdated.retain(|name| environment::value(&variables, &format!("export {name}")).is_some());
+    outdated.push("ARCHIVE");
+    directory.replace(
+        "cluster.env",
+        environment::without(&variables, &outdated) + &archive.exports(),
+    );
+    let settings = archive.settings(recipient);
+    for (text, path) in files {
+        let mut settings = settings.clone();
+        settings.retain(|(name, _)| *name != RECIPIENT || environment::value(&text, name).is_none());
+        directory.replace(
+            &path,
+            environment::with(environment::without(&text, &outdated), &settings),
+        );
     }
     directory.commit()
 }
@@ -224,10 +235,7 @@ impl Archive {
 
     /// Returns its settings of `kelson.env`.
     fn settings(self, recipient: String) -> Vec<(&'static str, String)> {
-        let own = [
-            ("ETCD_ARCHIVE_URL", self.url),
-            ("ETCD_ARCHIVE_RECIPIENT", recipient),
-        ];
+        let own = [("ETCD_ARCHIVE_URL", self.url), (RECIPIENT, recipient)];
         own.into_iter().chain(self.variables).collect()
     }
 }

@@ -1,9 +1,9 @@
 #!/bin/sh
 # Copies each member's directory to /etc/kelson on its machine, where only root and the service can read it.
 # Each file is renamed into place, so a running member never reads half of one. The key that encrypts a member's data
-# is never taken away.
+# is never taken away. A machine that belongs to another cluster is left alone, because it would go on serving that cluster.
 #
-#   ./push [--restart] [NAME=ADDRESS...]
+#   ./push [--restart] [NAME[=ADDRESS]...]
 #
 # With --restart, each member is restarted, and serves again before the next one's turn. By default, all members are meant.
 set -eu
@@ -20,11 +20,23 @@ cd "$NEW"
 tar -x -f -
 IN_USE=$(grep -s -m 1 -o -E "^[[:alnum:]+/]{43}=" /etc/kelson/data.keys || true)
 DATA=$(grep -s ^ETCD_DATA_DIR= /etc/kelson/kelson.env | cut -d = -f 2- | tr -d \")
-[ ! -e data.keys ] || [ ! -d "${DATA:-/var/lib/kelson}/member" ] || case $(cat data.keys) in
+DATA=${DATA:-/var/lib/kelson}
+TOKEN=$(grep ^ETCD_INITIAL_CLUSTER_TOKEN= kelson.env || echo none)
+if ! cmp -s peer-ca.crt /etc/kelson/peer-ca.crt && ! grep -q -s -x -F "$TOKEN" /etc/kelson/kelson.env; then
+  if systemctl is-active kelson | grep -q ^activ; then
+    echo "push: Kelson already runs on this machine, with the settings of another cluster. First run there: systemctl stop kelson" >&2
+    exit 1
+  fi
+  if [ -d "$DATA/member" ] && grep -q -x ETCD_INITIAL_CLUSTER_STATE=new kelson.env; then
+    echo "push: $DATA on this machine holds the data of another cluster. To discard it, see docs/production.md#start-over" >&2
+    exit 1
+  fi
+fi
+[ ! -e data.keys ] || [ ! -d "$DATA/member" ] || case $(cat data.keys) in
   *"$IN_USE"*) ;;
   *)
     echo "push: /etc/kelson/data.keys on this machine starts with a key that the new file lacks, so the data would become unreadable." >&2
-    echo "Copy that file into the directory of this member. To start a new cluster instead, first delete the data on the machine." >&2
+    echo "Copy that file into the directory of this member." >&2
     exit 1
     ;;
 esac
@@ -33,19 +45,67 @@ chmod -R u=rwX,g=rX,o= .
 find . -type d -exec install -d -m 0750 -g kelson /etc/kelson/{} \;
 find . ! -type d | while read -r FILE; do mv -f "$FILE" "/etc/kelson/$FILE"; done'
 
-RESTART=no
-if [ "${1-}" = --restart ]; then RESTART=yes; shift; fi
-CHOSEN=${*:-${MEMBERS:?}}
-for MEMBER in $CHOSEN; do
-  NAME=${MEMBER%%=*} ADDRESS=${MEMBER#*=}
+# on NAME=ADDRESS COMMAND: runs the command on that member's machine.
+on() {
+  ADDRESS=${1#*=}
   ADDRESS=${ADDRESS#\[} ADDRESS=${ADDRESS%\]}
-  [ -f "$NAME/kelson.env" ] || { echo "push: $NAME is not the directory of a member" >&2; exit 1; }
-  # shellcheck disable=SC2029  # the script is meant to be expanded here
-  tar -c -f - -C "$NAME" . | ssh "root@$ADDRESS" "$INSTALL" ||
-    { echo "push: stopped at $NAME. To copy to other members, name them: ./push NAME=ADDRESS" >&2; exit 1; }
-  echo "Copied the files of $NAME to $ADDRESS."
-  if [ "$RESTART" = yes ]; then
-    ssh "root@$ADDRESS" systemctl restart kelson < /dev/null
-    echo "Restarted $NAME."
-  fi
+  # shellcheck disable=SC2029  # the command is meant to be expanded here
+  ssh "root@$ADDRESS" "$2"
+}
+
+fail() {
+  echo "push: $1" >&2
+  exit 1
+}
+
+stop_at() { # NAME=ADDRESS
+  fail "stopped at ${1%%=*}. To go on without it, name the other members: ./push NAME..."
+}
+
+copy() { # NAME=ADDRESS
+  tar -c -f - -C "${1%%=*}" . | on "$1" "$INSTALL" || stop_at "$1"
+  echo "Copied the files of ${1%%=*} to ${1#*=}."
+}
+
+serve_after() { # VERB NAME=ADDRESS
+  echo "Waiting until ${2%%=*} serves."
+  on "$2" "systemctl $1 kelson" < /dev/null || fail "${2%%=*} did not start. On its machine, 'journalctl -u kelson' says why."
+  echo "Restarted ${2%%=*}."
+}
+
+RESTART=no CHOSEN=''
+for WORD; do
+  for MEMBER in ${MEMBERS-}; do
+    if [ "$WORD" = "${MEMBER%%=*}" ]; then WORD=$MEMBER; fi
+  done
+  case $WORD in
+    --restart) RESTART=yes ;;
+    ?*=?*) CHOSEN="$CHOSEN $WORD" ;;
+    *) fail "'$WORD' is not a member in cluster.env. Usage: ./push [--restart] [NAME[=ADDRESS]...]" ;;
+  esac
+done
+CHOSEN=${CHOSEN:-${MEMBERS:?}}
+for MEMBER in $CHOSEN; do
+  [ -f "${MEMBER%%=*}/kelson.env" ] || fail "${MEMBER%%=*} is not the directory of a member"
+done
+if [ "$RESTART" = no ]; then
+  for MEMBER in $CHOSEN; do copy "$MEMBER"; done
+  exit
+fi
+
+# Members that are down come first, because the restart of another could take the quorum away. They start together, because
+# each may need the others for a quorum.
+UP='' DOWN=''
+for MEMBER in $CHOSEN; do
+  STATE=$(on "$MEMBER" 'systemctl is-active kelson || true' < /dev/null) || stop_at "$MEMBER"
+  if [ "$STATE" = active ]; then UP="$UP $MEMBER"; else DOWN="$DOWN $MEMBER"; fi
+done
+for MEMBER in $DOWN; do
+  copy "$MEMBER"
+  on "$MEMBER" 'systemctl stop kelson && systemctl start --no-block kelson' < /dev/null
+done
+for MEMBER in $DOWN; do serve_after start "$MEMBER"; done
+for MEMBER in $UP; do
+  copy "$MEMBER"
+  serve_after restart "$MEMBER"
 done
