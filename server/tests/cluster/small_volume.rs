@@ -240,7 +240,8 @@ async fn the_log_and_the_doctor_warn_of_the_size_and_of_the_last_inodes() {
 
 #[tokio::test]
 async fn root_takes_puts_while_only_the_blocks_that_ext4_reserves_for_it_are_free() {
-    let mount = r#"mkfs.ext4 -q -m 40 "$0.img" 512M >&2 && mount -o loop,noinit_itable "$0.img" "$0""#;
+    let mount = r#"mkfs.ext4 -q -b 4096 -m 40 "$0.img" 512M >&2 && mount -o loop,noinit_itable "$0.img" "$0" &&
+        echo 8192 > "/sys/fs/ext4/$(basename "$(findmnt -n -o SOURCE "$0")")/reserved_clusters""#;
     let Some(mut fixture) = Fixture::mount(false, mount) else {
         // Not `skip`, because the ordinary checks do not run as root.
         return eprintln!("not run: this needs root, mkfs.ext4 and a loop device");
@@ -253,7 +254,8 @@ async fn root_takes_puts_while_only_the_blocks_that_ext4_reserves_for_it_are_fre
     assert_eq!(space().f_bavail, 0);
     eventually("the reserved blocks in the metric", async || {
         let free = fixture.member.metric("kelson_disk_free_bytes").await;
-        (64 << 20..space().f_bfree * space().f_frsize).contains(&free)
+        // Not even root can use the 8,192 blocks for metadata.
+        (64 << 20..=(space().f_bfree - 8192) * space().f_frsize).contains(&free)
     })
     .await;
     for number in 0..12 {

@@ -14,36 +14,42 @@ use rustix::fs::StatVfs;
 use rustix::process::{getegid, geteuid, getgroups};
 use rustix::thread::{CapabilitySet, capabilities};
 
-/// Most blocks that ext4 keeps for its own metadata, even from root. Source: `ext4_set_resv_clusters` in `fs/ext4/super.c`.
-const METADATA_BLOCKS_MAX: u64 = 4096;
-/// On a small file system, ext4 keeps one block in 50 instead. This is 40, because `f_blocks` leaves out the file system's overhead.
+/// By default, ext4 keeps at most one block in 50 for its own metadata, even from root. This is 40, because `f_blocks` leaves out the
+/// file system's overhead. Source: `ext4_set_resv_clusters` in `fs/ext4/super.c`.
 const BLOCKS_PER_METADATA_BLOCK: u64 = 40;
 
 /// Returns the blocks that this process can still write on the file system with this `device` number and these `stats`.
 pub(super) fn writable_blocks(device: u64, stats: &StatVfs) -> u64 {
-    /// The result for each file system in use. A node of Kubernetes has thousands of mounts, so their table is read only once.
-    static MAY_USE: Mutex<BTreeMap<u64, bool>> = Mutex::new(BTreeMap::new());
-    let for_metadata = (stats.f_blocks / BLOCKS_PER_METADATA_BLOCK).min(METADATA_BLOCKS_MAX);
-    let with_reserved = stats.f_bfree.saturating_sub(for_metadata);
-    if with_reserved <= stats.f_bavail {
+    /// The blocks that each file system in use keeps for metadata; `None` if this process may not use its reserve. A node of Kubernetes
+    /// has thousands of mounts, so their table is read only once.
+    static FOR_METADATA: Mutex<BTreeMap<u64, Option<u64>>> = Mutex::new(BTreeMap::new());
+    if stats.f_bfree <= stats.f_bavail {
         return stats.f_bavail;
     }
-    let mut known = MAY_USE.lock();
+    let mut known = FOR_METADATA.lock();
     // A failure, such as a lack of file descriptors, is not remembered.
     if !known.contains_key(&device)
         && let (Ok(mounts), Some(process)) =
             (fs::read("/proc/self/mountinfo"), Credentials::of_this_process())
     {
         let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-        known.insert(
-            device,
-            process.may_use_reserve(&String::from_utf8_lossy(&mounts), &number),
-        );
+        let may_use = process.may_use_reserve(&String::from_utf8_lossy(&mounts), &number);
+        // An estimate must not be too low, because the member would then run out of space before it raises NOSPACE.
+        let for_metadata = || metadata_blocks(&number).unwrap_or(stats.f_blocks / BLOCKS_PER_METADATA_BLOCK);
+        known.insert(device, may_use.then(for_metadata));
     }
     match known.get(&device) {
-        Some(true) => with_reserved,
+        Some(Some(for_metadata)) => stats.f_bfree.saturating_sub(*for_metadata).max(stats.f_bavail),
         _ => stats.f_bavail,
     }
+}
+
+/// Reads the number of blocks that ext4 keeps for metadata on `device`, which is `MAJOR:MINOR`. It differs between kernels, and an
+/// operator can change it.
+fn metadata_blocks(device: &str) -> Option<u64> {
+    let target = fs::read_link(format!("/sys/dev/block/{device}")).ok()?;
+    let path = format!("/sys/fs/ext4/{}/reserved_clusters", target.file_name()?.to_str()?);
+    fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
 /// Who a process is outside of all user namespaces. Ids and capabilities within such a namespace mean nothing to ext4.
