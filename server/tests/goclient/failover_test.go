@@ -181,6 +181,39 @@ func TestWatcherThatWasSentAwayGetsProgressWithoutAFurtherWrite(t *testing.T) {
 	}
 }
 
+// This is the situation of kubeadm's kube-apiserver, which lists everything again after `no leader`.
+func TestWatchThatRequiresALeaderOutlastsAStallOfTheLeadersDisk(t *testing.T) {
+	c := startCluster(t)
+	ctx, failPoints := within(t), listeners(t, 1)[0]
+	c.kill(0)
+	c.setup.environment = []string{"GOFAIL_HTTP=" + failPoints}
+	c.start(0)
+	client := c.client(0)
+	revision := must(client.Get(ctx, "key"))(t).Header.Revision
+	id := must(client.Status(ctx, c.endpoints[0]))(t).Header.MemberId
+	untilDone(ctx, t, func(ctx context.Context) error {
+		_, err := c.client(c.leader(ctx)).MoveLeader(ctx, id)
+		return err
+	})
+	must(client.Get(ctx, "key"))(t)
+	changes := client.Watch(clientv3.WithRequireLeader(ctx), "key", clientv3.WithRev(revision+1))
+
+	stall := must(http.NewRequest(http.MethodPut, "http://"+failPoints+"/raftBeforeSave", strings.NewReader("1*sleep(10000)")))(t)
+	response, err := http.DefaultClient.Do(stall)
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		t.Skip("only a debug build has fail points")
+	}
+	check(t, must(response, err)(t).Body.Close())
+	other := c.client(1)
+	untilDone(ctx, t, func(ctx context.Context) error {
+		_, err := other.Put(ctx, "other", "")
+		return err
+	})
+	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count > 0 })
+	must(other.Put(ctx, "key", ""))(t)
+	check(t, receive(changes, 1))
+}
+
 func TestKeepAliveStreamIsSentAwayWithoutAQuorumButNotDuringASlowElection(t *testing.T) {
 	slowDisks := []string{"GOFAIL_FAILPOINTS=raftBeforeSave=sleep(300)"}
 	c := startClusterWith(t, setup{flags: []string{"--election-timeout=3000"}, environment: slowDisks})

@@ -12,9 +12,8 @@ use http::HeaderMap;
 use kelson_raft::node::{Inability, InabilityCause, Node};
 use tokio::time::Instant;
 
-use super::precheck::leaderless_limit;
 use crate::api::services::ServiceContext;
-use crate::api::services::failover::{brief_wait, read_wait, unable_until};
+use crate::api::services::failover::{brief_wait, leaderless_limit, read_wait, unable_until};
 use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::{end_with, timeout};
 use crate::security::auth::Peer;
@@ -134,7 +133,12 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
 }
 
 /// Returns when the newest reports of a quorum become overdue; `None` if no quorum has reported.
+///
+/// It is also `None` while this member's disk is stalled, because the member cannot save the term of a new leader then.
 fn reaches_quorum_until(node: &Node) -> Option<Instant> {
+    if node.health(node.id())?.stall.is_some() {
+        return None;
+    }
     let mut voters = node.members();
     voters.retain(|member| !member.is_learner);
     let mut reported = Vec::from_iter(voters.iter().map(|voter| match voter.id == node.id() {

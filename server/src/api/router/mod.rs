@@ -291,13 +291,13 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
         "/etcdserverpb.Watch/Watch" => {
             call.admit(Learner::Refuses).await?;
             let library = Library::of(&call.headers);
-            let moves = match failover::applies_to(&call.context, library) {
-                true if precheck::needs_leader(&call.headers) => Moves::IfDataIsMissing,
-                true => Moves::IfUnable,
-                false => Moves::Never,
+            let (moves, needs) = match failover::applies_to(&call.context, library) {
+                true if precheck::needs_leader(&call.headers) => (Moves::IfLeaderIsKnown, Needs::KnownLeader),
+                true => (Moves::IfUnable, Needs::KnownLeader),
+                false => (Moves::Never, Needs::Log),
             };
             let responses = watch::watch_of(library, moves, call.context.clone(), call.messages.decoded());
-            let responses = precheck::guard_stream(&call.context, &call.headers, Needs::Log, responses);
+            let responses = precheck::guard_stream(&call.context, &call.headers, needs, responses);
             Ok(chunked_stream_reply(responses, watch::detach_events))
         }
 

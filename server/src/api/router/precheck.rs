@@ -2,23 +2,18 @@
 //!
 //! etcd's capability check cannot fail on a cluster that serves only API v3, so it has no code here.
 
-use std::time::Duration;
-
 use futures::FutureExt;
 use futures::stream::BoxStream;
 use http::{HeaderMap, HeaderName};
 use kelson_raft::node::{InabilityCause, Node};
 
 use crate::api::services::ServiceContext;
-use crate::api::services::failover::unable_until;
+use crate::api::services::failover::{leaderless_limit, unable_until};
 use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::{CLIENT_API_VERSION, end_with};
 
 /// The metadata with which a call requires a leader. Source: etcd's `MetadataRequireLeaderKey`.
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
-
-/// How many election timeouts without a leader end a stream that needs one. Source: etcd `maxNoLeaderCnt`.
-const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
 /// Whether a learner serves a call. One that runs with `--replica` serves all calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +37,8 @@ pub(super) enum Needs {
     Log,
     /// The member must only reach the leader, as for lease renewals.
     LeaderOnly,
+    /// The member must only know a leader. The stream's service deals with a member that is unable to serve.
+    KnownLeader,
 }
 
 /// Lets a call in, or says why not.
@@ -79,11 +76,6 @@ pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
     headers.get(HAS_LEADER).is_some_and(|value| value == "true")
 }
 
-/// Returns the time without a leader after which a stream that requires one ends.
-pub(super) fn leaderless_limit(node: &Node) -> Duration {
-    node.election_timeout() * LEADERLESS_ELECTIONS_MAX
-}
-
 /// If the caller requires a leader, ends `messages` once this member has known none for too long, or has been unable to serve for as long.
 pub(super) fn guard_stream<M: Send + 'static>(
     context: &ServiceContext,
@@ -98,7 +90,7 @@ pub(super) fn guard_stream<M: Send + 'static>(
     let end = async move {
         let unable_for_long = unable_until(&node, |state| {
             let stops_stream = match state.cause {
-                InabilityCause::NoLeader => true,
+                InabilityCause::NoLeader => needs != Needs::KnownLeader,
                 InabilityCause::StalledDisk => needs == Needs::Log,
                 // The member may only be catching up over a slow link, and `no leader` makes kube-apiserver list everything again.
                 _ => false,

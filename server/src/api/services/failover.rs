@@ -27,6 +27,9 @@ const WAITS_PER_DEADLINE: u32 = 40;
 /// Longest wait of a read. A longer one would delay a client that has other endpoints.
 const READ_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// How many election timeouts without a leader end a stream that needs one. Source: etcd `maxNoLeaderCnt`.
+const LEADERLESS_ELECTIONS_MAX: u32 = 3;
+
 /// The setting and the counter of `--client-failover`.
 #[derive(Default)]
 pub(crate) struct Failover {
@@ -66,6 +69,11 @@ impl Failover {
         self.turned_away.fetch_add(1, Ordering::Relaxed);
         error
     }
+}
+
+/// Returns the time without a leader after which a stream that requires one ends.
+pub(crate) fn leaderless_limit(node: &Node) -> Duration {
+    node.election_timeout() * LEADERLESS_ELECTIONS_MAX
 }
 
 /// Returns the shortest wait before a call is turned away, which is 100 ms with the default timers.

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_raft::node::InabilityCause;
+use kelson_raft::node::{Inability, InabilityCause, Node};
 use tokio::time::Instant;
 
 use super::ServiceContext;
-use super::failover::unable_until;
+use super::failover::{leaderless_limit, unable_until};
 use crate::rpc::errors::ClientError;
 use crate::watch::WatchRequests;
 
@@ -30,11 +30,12 @@ pub(crate) enum Moves {
     Never,
     /// Whenever this member is unable to serve.
     IfUnable,
-    /// Only for the causes that do not end a stream which requires a leader with `no leader`.
-    IfDataIsMissing,
+    /// The stream requires a leader. It ends with `no leader` only if it cannot move, because that error makes kube-apiserver list
+    /// everything again.
+    IfLeaderIsKnown,
 }
 
-/// Resolves with the error that makes the client resume the watchers of `stream` elsewhere. The stream must have just been opened.
+/// Resolves with the error that makes the client take the watchers of `stream` elsewhere. The stream must have just been opened.
 pub(super) async fn time_to_move(
     context: Arc<ServiceContext>,
     moves: Moves,
@@ -49,16 +50,11 @@ pub(super) async fn time_to_move(
     if let Some(peer) = peer {
         peer.returns().stream_opened(opened);
     }
+    let requires_leader = moves == Moves::IfLeaderIsKnown;
     loop {
         let earliest = Instant::now() + CHECK_EVERY;
         let state = unable_until(node, |state| {
-            let lacks_data = matches!(
-                state.cause,
-                InabilityCause::MissingEntries | InabilityCause::MissingFiles
-            );
-            let counts = moves == Moves::IfUnable || lacks_data;
-            // The clients of a replica have chosen it for its place, and expect to sit out a partition there.
-            (counts && !node.is_replica())
+            (requires_leader || !node.is_replica())
                 .then(|| earliest.max(state.since + MOVE_TIMEOUTS * node.election_timeout()))
         })
         .await;
@@ -68,12 +64,20 @@ pub(super) async fn time_to_move(
         let is_compacted = watchers
             .oldest_revision
             .is_some_and(|oldest| Some(oldest) < context.reader().compacted());
+        let would_be_refused_here = requires_leader && node.status().leader == 0;
+        // The clients of a replica have chosen it for its place, and expect to sit out a partition there.
+        if node.is_replica() || would_be_refused_here || is_compacted || watchers.replays_event {
+            if requires_leader && counts_as_leaderless(node, state) {
+                return context.shared.failover.turn_away(ClientError::NoLeader);
+            }
+            continue;
+        }
         let comes_back = peer.is_some_and(|peer| {
             peer.returns()
                 .streams_keep_coming_back(state.since, Instant::now())
         });
         let has_no_other_member = comes_back && !watchers.is_ahead;
-        if watchers.awaits_history || is_compacted || watchers.replays_event || has_no_other_member {
+        if watchers.awaits_history || has_no_other_member {
             continue;
         }
         if let Some(peer) = peer {
@@ -82,4 +86,12 @@ pub(super) async fn time_to_move(
         context.shared.held_history.expect_return();
         return context.shared.failover.turn_away_stream();
     }
+}
+
+/// Whether `state` ends a stream that requires a leader and cannot move. With the other causes, the member may only be catching up.
+fn counts_as_leaderless(node: &Node, state: Inability) -> bool {
+    matches!(
+        state.cause,
+        InabilityCause::NoLeader | InabilityCause::StalledDisk
+    ) && state.since.elapsed() >= leaderless_limit(node)
 }
