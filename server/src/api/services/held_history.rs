@@ -26,12 +26,12 @@ impl HeldHistory {
         self.is_needed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the reader of the held history. It does not exist on a member that has been healthy for a request timeout.
+    /// Returns the reader of the held history. It ceases to exist soon after the member has recovered.
     pub(super) fn reader(&self) -> Weak<StoreReader> {
         self.reader.lock().clone()
     }
 
-    /// Holds the history whenever `node` is unable to serve, and for a request timeout afterwards if a watch stream was ended.
+    /// Holds the history whenever `node` is unable to serve, and for half a request timeout afterwards if a watch stream was ended.
     /// It returns when the node stops.
     pub(crate) async fn run(self: Arc<Self>, node: Node) {
         let mut states = node.inability_changes();
@@ -45,7 +45,8 @@ impl HeldHistory {
                 if !self.is_needed.swap(false, Ordering::Relaxed) {
                     break;
                 }
-                sleep(node.request_timeout()).await;
+                // A physical compaction waits for this, and etcdctl gives it 5 s.
+                sleep(node.request_timeout() / 2).await;
             }
         }
     }
