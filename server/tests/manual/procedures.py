@@ -265,6 +265,9 @@ def change_a_setting_while_members_are_down(site: Site) -> None:
     down = site.machines[2]
     # The machine has kept only its data, as after a new installation of its system.
     down.run("systemctl stop kelson; rm /etc/kelson/*")
+    expect("first copy peer-ca.crt", site.fails("./push m3"))
+    site.workstation.run("ssh root@10.0.0.3 'cat > /etc/kelson/peer-ca.crt' < peer-ca.crt")
+    expect("can take the quorum away", site.fails("./push --restart m1 m3=no-such-machine"))
     expect("Copied the files of m3 to 10.0.0.3", site.workstation.run("./push m3"))
     expect("not a member", site.fails("./push m1 m9"))
     expect("m3 did not start", site.fails("sed -i '$aETCD_QUOTA_BACKEND_BYTES=8gigs' m?/kelson.env; ./push --restart"))
@@ -413,7 +416,7 @@ def start_over_with_ipv6(site: Site) -> None:
     settings = first.run("cat /etc/kelson/*")
     expect("already runs on this machine", site.fails("./start"))
     first.run("systemctl stop kelson")
-    expect("holds the data of another cluster", site.fails("./start"))
+    expect("hold the data of another cluster", site.fails("./start"))
     assert first.run("cat /etc/kelson/*") == settings
     site.follow("Start over 1")
     expect("Checked m1, m2, m3. Faults: 0.", site.follow("Start and check 1"))

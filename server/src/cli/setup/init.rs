@@ -146,9 +146,11 @@ fn set_archive(mut directory: Directory, archive: Archive) -> Result<(), String>
         None => create_archive_key(&mut directory),
     };
     let variables = directory.read_text("cluster.env")?;
-    // Variables that only the members have were added by the user, and stay.
+    // Variables that only the members have were added by the user, and stay. So do all, if this run has none in their place.
     let mut outdated = Vec::from(BUCKET_VARIABLES);
-    outdated.retain(|name| environment::value(&variables, &format!("export {name}")).is_some());
+    outdated.retain(|name| {
+        !archive.variables.is_empty() && environment::value(&variables, &format!("export {name}")).is_some()
+    });
     outdated.push("ARCHIVE");
     directory.replace(
         "cluster.env",

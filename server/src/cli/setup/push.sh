@@ -27,8 +27,9 @@ if ! cmp -s peer-ca.crt /etc/kelson/peer-ca.crt && ! grep -q -s -x -F "$TOKEN" /
     echo "push: Kelson already runs on this machine, with the settings of another cluster. First run there: systemctl stop kelson" >&2
     exit 1
   fi
-  if [ -d "$DATA/member" ] && grep -q -x ETCD_INITIAL_CLUSTER_STATE=new kelson.env; then
-    echo "push: $DATA on this machine holds the data of another cluster. To discard it, see docs/production.md#start-over" >&2
+  if [ -d "$DATA/member" ]; then
+    echo "push: $DATA on this machine may hold the data of another cluster. To discard it, see docs/production.md#start-over" >&2
+    echo "If it is the data of this member, first copy peer-ca.crt to /etc/kelson on this machine." >&2
     exit 1
   fi
 fi
@@ -59,6 +60,8 @@ fail() {
 }
 
 stop_at() { # NAME=ADDRESS
+  [ "$RESTART" = no ] || fail "stopped at ${1%%=*}. While it is down, the restart of another member can take the quorum away.
+If you accept that, name the other members: ./push --restart NAME..."
   fail "stopped at ${1%%=*}. To go on without it, name the other members: ./push NAME..."
 }
 
