@@ -5,7 +5,7 @@
 //! itself. The member that comes back finds its address in use.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -28,6 +28,8 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
         .map(|_| next.fetch_add(1, Ordering::Relaxed) % SPAN)
         .map(|offset| FIRST + u16::try_from(offset).expect("less than the span"))
         .filter(|&port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
+        // A child that another thread has just forked keeps that listener open until it executes its program.
+        .filter(|&port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err())
         .take(count)
         .collect();
     if ports.len() < count {
@@ -40,7 +42,6 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
-    use std::net::TcpStream;
 
     use super::*;
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kelson_launcher::PATIENCE;
 use kelson_launcher::client::{kv_pairs, single};
 use tokio::time::Instant;
 
@@ -18,7 +19,7 @@ const WRITES: u64 = 500;
 
 #[tokio::test]
 async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
-    let cluster = Members::start(&kelson(), &[]).await;
+    let mut cluster = Members::start(&kelson(), &[]).await;
     let old = cluster.leader(0).await;
     let survivor = (old + 1) % MEMBERS;
     cluster.client(old).put("z/marker", "before").await;
@@ -43,6 +44,11 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
 
     let mut answers = Vec::new();
     while !cluster.is_healthy(old).await || answers.is_empty() {
+        assert_eq!(cluster[old].exit_status(), None, "{}", cluster.log(old));
+        assert!(
+            stopped_at.elapsed() < STOPPED_FOR + PATIENCE,
+            "the old leader does not recover"
+        );
         answers.push(cluster.client(old).range(single("z/marker")).await);
     }
     answers.extend(waiting.join_all().await);
