@@ -109,7 +109,8 @@ pub(super) fn applies_to(context: &ServiceContext, library: Library) -> bool {
 /// renewals need none.
 ///
 /// The stream stays while this member reaches a quorum, as in an election. The client's next endpoint could be the frozen leader, on
-/// which its leases would expire.
+/// which its leases would expire. A leader whose process has ended is no such risk, and a new stream drops the renewals that the
+/// client has repeated meanwhile.
 pub(super) fn guard_keep_alive<M: Send + 'static>(
     context: &ServiceContext,
     responses: BoxStream<'static, Result<M, ClientError>>,
@@ -120,16 +121,40 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
         Instant::now(),
     );
     let end = async move {
-        let due = |state: Inability| {
-            let earliest = state.since.max(opened) + brief_wait(&node);
-            let due = reaches_quorum_until(&node).map_or(earliest, |until| until.max(earliest));
-            (state.cause == InabilityCause::NoLeader).then_some(due)
-        };
-        // Reports that have arrived during the wait postpone its end.
-        while due(unable_until(&node, due).await) > Some(Instant::now()) {}
+        // The occasion on which the stream stays, and until when.
+        let mut stay: Option<(Instant, Instant)> = None;
+        loop {
+            let stays_until =
+                move |state: Inability| Some(stay.filter(|(since, _)| *since == state.since)?.1);
+            let state = unable_until(&node, |state| {
+                (state.cause == InabilityCause::NoLeader)
+                    .then(|| stays_until(state).unwrap_or(state.since.max(opened) + brief_wait(&node)))
+            })
+            .await;
+            // This is judged once, because the connection to a frozen peer is closed after some seconds too.
+            if stays_until(state).is_none() && has_voter_just_ended(&node, state) {
+                break;
+            }
+            match reaches_quorum_until(&node) {
+                Some(until) if until > Instant::now() => stay = Some((state.since, until)),
+                _ => break,
+            }
+        }
         failover.turn_away_stream()
     };
     end_with(responses, end.boxed())
+}
+
+/// Whether the connection to a voter has closed that was still reporting when the cause of `state` began.
+fn has_voter_just_ended(node: &Node, state: Inability) -> bool {
+    let is_recent = |at: Instant| at + REPORT_INTERVAL + 2 * node.election_timeout() > state.since;
+    node.members().iter().any(|member| {
+        !member.is_learner
+            && !node.is_connected_to(member.id)
+            && node
+                .peer_status(member.id)
+                .is_some_and(|status| is_recent(status.at))
+    })
 }
 
 /// Returns when the newest reports of a quorum become overdue; `None` if no quorum has reported.
