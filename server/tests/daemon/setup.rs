@@ -273,7 +273,7 @@ fn a_wrong_url_or_secret_of_the_archive_is_corrected_by_a_second_run() {
             .run("cat c/cluster.env c/*/kelson.env")
             .contains("wrong")
     );
-    workstation.run("kelson init c --archive-url s3://right");
+    workstation.run("AWS_REGION=north kelson init c --archive-url s3://right");
     assert_eq!(workstation.run("grep RECIPIENT c/*/kelson.env"), recipients);
     assert_eq!(
         workstation

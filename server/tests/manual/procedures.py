@@ -418,7 +418,7 @@ def start_over_with_ipv6(site: Site) -> None:
     first.run("systemctl stop kelson")
     expect("hold the data of another cluster", site.fails("./start"))
     assert first.run("cat /etc/kelson/*") == settings
-    site.follow("Start over 1")
+    site.follow("Start over 1", *site.machines)
     expect("Checked m1, m2, m3. Faults: 0.", site.follow("Start and check 1"))
     expect("OK", site.workstation.run("etcdctl put key value"))
 

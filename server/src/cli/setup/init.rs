@@ -146,10 +146,12 @@ fn set_archive(mut directory: Directory, archive: Archive) -> Result<(), String>
         None => create_archive_key(&mut directory),
     };
     let variables = directory.read_text("cluster.env")?;
-    // Variables that only the members have were added by the user, and stay. So do all, if this run has none in their place.
+    // A run without credentials removes none of the bucket's variables, because the members would lose their access.
+    let has_credentials = (archive.variables.iter()).any(|(name, _)| *name == "AWS_SECRET_ACCESS_KEY");
+    // A variable that `cluster.env` lacks was added to the members by the user, and is kept.
     let mut outdated = Vec::from(BUCKET_VARIABLES);
     outdated.retain(|name| {
-        !archive.variables.is_empty() && environment::value(&variables, &format!("export {name}")).is_some()
+        has_credentials && environment::value(&variables, &format!("export {name}")).is_some()
     });
     outdated.push("ARCHIVE");
     directory.replace(
