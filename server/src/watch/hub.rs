@@ -375,7 +375,8 @@ impl Hub {
     }
 
     /// Whether every event up to `next - 1` has been queued for the watcher, and `next - 1` is not before its
-    /// start revision. A watcher that has returned had passed its original start revision.
+    /// start revision. A watcher that this member has sent away may start at `next`, because its client chose that
+    /// revision only to resume it.
     fn is_complete(&self, watcher: &Watcher) -> bool {
         match watcher.place {
             Place::Synced { floor } => {

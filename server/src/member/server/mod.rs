@@ -339,7 +339,9 @@ impl Server {
             tracer: None,
         };
         server.spawn_until_drained(monitor);
-        server.spawn_until_drained(context.shared.held_history.clone().run(server.node.clone()));
+        if context.shared.failover.is_enabled() {
+            server.spawn_until_drained(context.shared.held_history.clone().run(server.node.clone()));
+        }
         let context = Arc::new(context);
         let clients = Clients {
             metrics_site: bound.metrics_site,
