@@ -240,25 +240,30 @@ async fn the_log_and_the_doctor_warn_of_the_size_and_of_the_last_inodes() {
 
 #[tokio::test]
 async fn root_takes_puts_while_only_the_blocks_that_ext4_reserves_for_it_are_free() {
-    let mount = r#"mkfs.ext4 -q -b 4096 -m 40 "$0.img" 512M >&2 && mount -o loop,noinit_itable "$0.img" "$0" &&
-        echo 8192 > "/sys/fs/ext4/$(basename "$(findmnt -n -o SOURCE "$0")")/reserved_clusters""#;
-    let Some(mut fixture) = Fixture::mount(false, mount) else {
-        // Not `skip`, because the ordinary checks do not run as root.
-        return eprintln!("not run: this needs root, mkfs.ext4 and a loop device");
-    };
-    let filler = File::create(fixture.path("filler")).unwrap();
-    let space = || rustix::fs::fstatvfs(&filler).unwrap();
-    let unreserved = space().f_bavail * space().f_frsize;
-    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, unreserved).unwrap();
-    fixture.start().await;
-    assert_eq!(space().f_bavail, 0);
-    eventually("the reserved blocks in the metric", async || {
-        let free = fixture.member.metric("kelson_disk_free_bytes").await;
-        // Not even root can use the 8,192 blocks for metadata.
-        (64 << 20..=(space().f_bfree - 8192) * space().f_frsize).contains(&free)
-    })
-    .await;
-    for number in 0..12 {
-        write(&fixture.member.client(), number).await.unwrap();
+    // With `bigalloc`, a cluster has 16 blocks here.
+    for (options, clusters) in [("", 8192), ("-O bigalloc -C 65536", 512)] {
+        let mount = &format!(
+            r#"mkfs.ext4 -q -b 4096 -m 40 {options} "$0.img" 512M >&2 && mount -o loop,noinit_itable "$0.img" "$0" &&
+        echo {clusters} > "/sys/fs/ext4/$(basename "$(findmnt -n -o SOURCE "$0")")/reserved_clusters""#
+        );
+        let Some(mut fixture) = Fixture::mount(false, mount) else {
+            // Not `skip`, because the ordinary checks do not run as root.
+            return eprintln!("not run: this needs root, mkfs.ext4 and a loop device");
+        };
+        let filler = File::create(fixture.path("filler")).unwrap();
+        let space = || rustix::fs::fstatvfs(&filler).unwrap();
+        let unreserved = space().f_bavail * space().f_frsize;
+        rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, unreserved).unwrap();
+        fixture.start().await;
+        assert_eq!(space().f_bavail, 0);
+        eventually("the reserved blocks in the metric", async || {
+            let free = fixture.member.metric("kelson_disk_free_bytes").await;
+            // Not even root can use the 8,192 blocks for metadata.
+            (64 << 20..=(space().f_bfree - 8192) * space().f_frsize).contains(&free)
+        })
+        .await;
+        for number in 0..12 {
+            write(&fixture.member.client(), number).await.unwrap();
+        }
     }
 }

@@ -140,8 +140,9 @@ impl Disk for RealDisk {
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let stats = rustix::fs::statvfs(path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
-        let device = std::os::unix::fs::MetadataExt::dev(&path.metadata()?);
-        let free_blocks = platform().writable_blocks(device, &stats);
+        let metadata = path.metadata()?;
+        let device = std::os::unix::fs::MetadataExt::dev(&metadata);
+        let free_blocks = platform().writable_blocks(&metadata, &stats);
         Ok(DiskSpace {
             // A file system that creates inodes on demand, such as Btrfs, reports that it has none.
             free_inodes: (stats.f_files > 0).then_some(stats.f_favail),

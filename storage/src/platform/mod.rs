@@ -53,8 +53,8 @@ pub(crate) trait Platform {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Returns the blocks that this process can still write on the file system with this `device` number and these `stats`.
-    fn writable_blocks(&self, _device: u64, stats: &rustix::fs::StatVfs) -> u64 {
+    /// Returns the blocks that this process can still write on the file system of `directory`, which has these `stats`.
+    fn writable_blocks(&self, _directory: &std::fs::Metadata, stats: &rustix::fs::StatVfs) -> u64 {
         stats.f_bavail
     }
 

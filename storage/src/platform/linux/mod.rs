@@ -31,8 +31,8 @@ impl Platform for Linux {
         extents::allocate(file, length)
     }
 
-    fn writable_blocks(&self, device: u64, stats: &rustix::fs::StatVfs) -> u64 {
-        reserved_blocks::writable_blocks(device, stats)
+    fn writable_blocks(&self, directory: &std::fs::Metadata, stats: &rustix::fs::StatVfs) -> u64 {
+        reserved_blocks::writable_blocks(directory, stats)
     }
 
     fn make_hole(&self, file: &File, offset: u64, bytes: u64) -> io::Result<()> {

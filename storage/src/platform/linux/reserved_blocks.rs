@@ -18,14 +18,15 @@ use rustix::thread::{CapabilitySet, capabilities};
 /// file system's overhead. Source: `ext4_set_resv_clusters` in `fs/ext4/super.c`.
 const BLOCKS_PER_METADATA_BLOCK: u64 = 40;
 
-/// Returns the blocks that this process can still write on the file system with this `device` number and these `stats`.
-pub(super) fn writable_blocks(device: u64, stats: &StatVfs) -> u64 {
+/// Returns the blocks that this process can still write on the file system of `directory`, which has these `stats`.
+pub(super) fn writable_blocks(directory: &fs::Metadata, stats: &StatVfs) -> u64 {
     /// The blocks that each file system in use keeps for metadata; `None` if this process may not use its reserve. A node of Kubernetes
     /// has thousands of mounts, so their table is read only once.
     static FOR_METADATA: Mutex<BTreeMap<u64, Option<u64>>> = Mutex::new(BTreeMap::new());
     if stats.f_bfree <= stats.f_bavail {
         return stats.f_bavail;
     }
+    let device = directory.dev();
     let mut known = FOR_METADATA.lock();
     // A failure, such as a lack of file descriptors, is not remembered.
     if !known.contains_key(&device)
@@ -35,7 +36,10 @@ pub(super) fn writable_blocks(device: u64, stats: &StatVfs) -> u64 {
         let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
         let may_use = process.may_use_reserve(&String::from_utf8_lossy(&mounts), &number);
         // An estimate must not be too low, because the member would then run out of space before it raises NOSPACE.
-        let for_metadata = || metadata_blocks(&number).unwrap_or(stats.f_blocks / BLOCKS_PER_METADATA_BLOCK);
+        let for_metadata = || match metadata_clusters(&number) {
+            Some(clusters) => clusters.saturating_mul(blocks_per_cluster(directory, stats)),
+            None => stats.f_blocks / BLOCKS_PER_METADATA_BLOCK,
+        };
         known.insert(device, may_use.then(for_metadata));
     }
     match known.get(&device) {
@@ -44,9 +48,17 @@ pub(super) fn writable_blocks(device: u64, stats: &StatVfs) -> u64 {
     }
 }
 
-/// Reads the number of blocks that ext4 keeps for metadata on `device`, which is `MAJOR:MINOR`. It differs between kernels, and an
+/// Returns an upper bound of the blocks in a cluster, which is ext4's unit of allocation. With the `bigalloc` feature, a cluster has
+/// several blocks. No system call reports their number. But it is a power of two, and it divides both the free blocks and those of a directory.
+fn blocks_per_cluster(directory: &fs::Metadata, stats: &StatVfs) -> u64 {
+    const STAT_BLOCK_BYTES: u64 = 512;
+    let of_directory = directory.blocks() * STAT_BLOCK_BYTES / stats.f_frsize.max(1);
+    1 << (of_directory | stats.f_bfree).max(1).trailing_zeros()
+}
+
+/// Reads the number of clusters that ext4 keeps for metadata on `device`, which is `MAJOR:MINOR`. It differs between kernels, and an
 /// operator can change it.
-fn metadata_blocks(device: &str) -> Option<u64> {
+fn metadata_clusters(device: &str) -> Option<u64> {
     let target = fs::read_link(format!("/sys/dev/block/{device}")).ok()?;
     let path = format!("/sys/fs/ext4/{}/reserved_clusters", target.file_name()?.to_str()?);
     fs::read_to_string(path).ok()?.trim().parse().ok()
