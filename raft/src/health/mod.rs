@@ -31,7 +31,7 @@ pub use self::elections::{Election, ElectionReason};
 pub use self::links::OneWayLink;
 pub(crate) use self::links::{EXCHANGE_EVERY, link_timeout};
 use self::links::{Links, has_clique};
-pub(crate) use self::report::{Report, ReportExtension};
+pub(crate) use self::report::{Report, ReportExtension, ServingReport};
 use crate::config::LeaderPriority;
 use crate::metrics::Gauge;
 use crate::type_config::{MembershipNow, voters_of};

@@ -19,6 +19,18 @@ pub(crate) struct ReportExtension {
     pub(crate) history: Option<HistoryReport>,
     #[prost(bytes = "bytes", optional, tag = "24")]
     pub(crate) bulletin: Option<bytes::Bytes>,
+    /// Set only in a response.
+    #[prost(message, optional, tag = "25")]
+    pub(crate) serving: Option<ServingReport>,
+}
+
+/// What a peer must know to take over the watchers that the sender turns away.
+#[derive(Clone, Copy, prost::Message)]
+pub(crate) struct ServingReport {
+    #[prost(bool, tag = "1")]
+    pub(crate) is_unable: bool,
+    #[prost(uint64, tag = "2")]
+    pub(crate) compacted: u64,
 }
 
 /// The health of the sender. Times are in microseconds; [`DiskState`] explains them.

@@ -1,12 +1,15 @@
-//! [`PeerStatus`]: the version and progress that each peer has last reported. It is for display, and for the choice
-//! of a preferred leader. Safety never depends on it.
+//! [`PeerStatus`]: the version and progress that each peer has last reported. It is for display, for the choice
+//! of a preferred leader, and for the failover of clients. Safety never depends on it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kelson_proto::peer;
 use kelson_storage::store::StoreReader;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::health::ServingReport;
 
 /// Most characters that are kept of a peer's version.
 const RELEASE_CHARS_MAX: usize = 64;
@@ -23,11 +26,17 @@ pub struct PeerStatus {
     pub lag: u64,
     /// When the report arrived.
     pub at: Instant,
+    /// Whether the peer was unable to serve its clients.
+    pub is_unable: bool,
+    /// The peer's compact revision, or 0 if it had none. It is `None` for a release before 0.7.0.
+    pub compacted: Option<u64>,
 }
 
 /// The newest status of each peer.
 pub(crate) struct PeerStatuses {
     store: StoreReader,
+    /// Whether this member reports that it is unable to serve.
+    pub(crate) is_unable: AtomicBool,
     peers: Mutex<BTreeMap<u64, PeerStatus>>,
 }
 
@@ -36,6 +45,7 @@ impl PeerStatuses {
     pub(crate) fn new(store: StoreReader) -> Self {
         Self {
             store,
+            is_unable: AtomicBool::new(false),
             peers: Mutex::default(),
         }
     }
@@ -53,6 +63,14 @@ impl PeerStatuses {
         }
     }
 
+    /// Returns the part of this member's status that [`Self::describe`] has no fields for.
+    pub(crate) fn serving(&self) -> ServingReport {
+        ServingReport {
+            is_unable: self.is_unable.load(Ordering::Relaxed),
+            compacted: self.store.compacted().unwrap_or(0),
+        }
+    }
+
     /// Returns the highest index that any member is known to have applied.
     pub(crate) fn applied_anywhere(&self) -> u64 {
         let own = self.applied();
@@ -65,12 +83,20 @@ impl PeerStatuses {
 
     /// Records the response of `peer`. `expected` is [`Self::applied_anywhere`] from before the request, so that the
     /// age of a report does not count as lag.
-    pub(crate) fn record(&self, peer: u64, report: &peer::IncarnationReport, expected: u64) {
+    pub(crate) fn record(
+        &self,
+        peer: u64,
+        report: &peer::IncarnationReport,
+        serving: Option<ServingReport>,
+        expected: u64,
+    ) {
         let status = PeerStatus {
             release: report.release.chars().take(RELEASE_CHARS_MAX).collect(),
             applied: report.applied,
             lag: expected.saturating_sub(report.applied),
             at: Instant::now(),
+            is_unable: serving.is_some_and(|serving| serving.is_unable),
+            compacted: serving.map(|serving| serving.compacted),
         };
         self.peers.lock().insert(peer, status);
     }

@@ -176,6 +176,7 @@ pub(super) async fn request_reports(
         health: Some(context.health.report()),
         history: Some(context.history_for(peer)),
         bulletin: context.directory.bulletin.compose(),
+        serving: None,
     };
     let bytes = report.encoded_len();
     let response = session.request_with(
@@ -194,7 +195,7 @@ async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Re
     let exchange = context.response_of(peer, Some(&report), extension.history, began);
     let met = guard.check_peer_again(exchange, health.election_timeout / 10);
     met.await.map_err(invalid)?;
-    statuses.record(peer, &report, expected);
+    statuses.record(peer, &report, extension.serving, expected);
     context
         .directory
         .bulletin

@@ -378,6 +378,14 @@ impl Node {
         self.inner.forwarder.inability.clone()
     }
 
+    /// Sets what the peers see of this member in [`PeerStatus::is_unable`].
+    pub fn report_inability(&self, is_unable: bool) {
+        let statuses = &self.inner.changes.local.context.directory.statuses;
+        statuses
+            .is_unable
+            .store(is_unable, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Returns a receiver of `(leader, term)` that wakes when either changes.
     pub fn leader_changes(&self) -> watch::Receiver<(u64, u64)> {
         self.inner.leader_changes.clone()

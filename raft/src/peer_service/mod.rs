@@ -305,6 +305,7 @@ impl PeerService {
             let own = ReportExtension {
                 health: Some(health.report()),
                 bulletin: bulletin.compose(),
+                serving: Some(self.context.directory.statuses.serving()),
                 history: Some(self.context.history_for(peer)),
             };
             inbound

@@ -21,6 +21,9 @@ const STREAM_RETURN_MAX: Duration = Duration::from_secs(2);
 /// Time after which one more watch stream is ended for a client that keeps coming back. Its other members may have recovered.
 const STREAM_RETRY_AFTER: Duration = Duration::from_secs(10);
 
+/// Time for which a new watch stream may continue an ended one. It is generous, because a wrong guess harms no client.
+const STREAM_EXPECTED_FOR: Duration = Duration::from_secs(30);
+
 /// The recent logins and watch streams of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Returns {
@@ -79,9 +82,10 @@ impl Returns {
         }
     }
 
-    /// Whether this member has ended a watch stream of the connection.
-    pub(crate) fn has_ended_streams(&self) -> bool {
-        self.streams.is_some()
+    /// Whether this member has recently ended a watch stream of the connection, so that a new one may continue it.
+    pub(crate) fn expects_stream(&self, now: Instant) -> bool {
+        self.streams
+            .is_some_and(|streams| now - streams.away.1 < STREAM_EXPECTED_FOR)
     }
 
     /// Whether enough watch streams were ended on this `occasion`, and all of them have come back, the last one recently.

@@ -4,17 +4,18 @@
 //! watchers of the same keys that resume together share one read and one copy of each event.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kelson_storage::error::{Fault, Rejected};
-use kelson_storage::store::{ReadError, StoreReader};
+use kelson_storage::store::ReadError;
+use kelson_storage::store::event_ring::RingRead;
 use parking_lot::Mutex;
 
 use super::encode::Encoder;
 use super::range::WatchedRange;
 use super::schedule::Rank;
-use super::source::{Source, StoreSource};
+use super::source::Source;
 use super::watchers::{Filters, Slot};
 
 /// Approximate bytes of events in one batch, and of the work after which a read serves no further watcher. Two batches fit
@@ -49,8 +50,8 @@ pub(crate) struct Turn {
     pub(crate) interest: Interest,
     /// The first revision that the watcher still needs.
     pub(crate) position: u64,
-    /// The reader to use instead of the hub's source, for as long as it exists.
-    pub(crate) held_history: Weak<StoreReader>,
+    /// Whether a member may have sent the watcher away. It then gets compacted events that the event ring still holds.
+    pub(crate) has_moved: bool,
 }
 
 /// A turn, and what the reader has made of it.
@@ -135,10 +136,9 @@ impl HistoryReader {
     pub(crate) fn read(&self, turns: Vec<Turn>, source: &impl Source) -> Result<Vec<FinishedTurn>, Fault> {
         let mut work_bytes = 0;
         let finish = |turn: Turn| {
-            let outcome = match turn.held_history.upgrade() {
-                _ if work_bytes >= BATCH_BYTES => Outcome::NotServed,
-                Some(held) => self.serve(&turn, &StoreSource::new((*held).clone()), &mut work_bytes)?,
-                None => self.serve(&turn, source, &mut work_bytes)?,
+            let outcome = match work_bytes >= BATCH_BYTES {
+                true => Outcome::NotServed,
+                false => self.serve(&turn, source, &mut work_bytes)?,
             };
             Ok((turn, outcome))
         };
@@ -163,6 +163,9 @@ impl HistoryReader {
                 Ok((batch, read_bytes)) => (Arc::new(batch), read_bytes),
                 Err(ReadError::Fault(fault)) => return Err(fault),
                 // The store rejects history for no other reason.
+                Err(ReadError::Rejected(_)) if turn.has_moved => {
+                    return serve_from_ring(turn, source, work_bytes);
+                }
                 Err(ReadError::Rejected(_)) => return Ok(Outcome::Compacted(source.compacted())),
             },
         };
@@ -197,6 +200,42 @@ impl HistoryReader {
             stays
         });
     }
+}
+
+/// Serves a turn whose position has been compacted from the event ring, if that still holds it. Adds the cost to `work_bytes`.
+fn serve_from_ring(turn: &Turn, source: &impl Source, work_bytes: &mut usize) -> Result<Outcome, Fault> {
+    let Interest {
+        range,
+        filters,
+        prev_kv,
+    } = &turn.interest;
+    let present = source.present().revision;
+    // Revision 1 is that of an empty store, and has no events.
+    let mut next = turn.position.max(2);
+    let RingRead::Batches(batches) = source.ring(next, present) else {
+        return Ok(Outcome::Compacted(source.compacted()));
+    };
+    let (mut events, mut bytes) = (Vec::new(), 0);
+    for batch in &batches {
+        for event in &batch.events {
+            *work_bytes += event.key.len();
+            if range.span().contains(&event.key) && filters.pass(event.kind) {
+                let encoded = Encoder::new(batch, event).bytes(*prev_kv, source)?;
+                bytes += encoded.len();
+                events.push((batch.revision, encoded));
+            }
+        }
+        next = batch.revision + 1;
+        if bytes >= BATCH_BYTES {
+            break;
+        }
+    }
+    *work_bytes += bytes;
+    Ok(Outcome::Events {
+        responses: into_responses(&events),
+        next,
+        is_last: next > present,
+    })
 }
 
 /// Reads and encodes the batch that begins at the position of `turn`, while the compact revision is `compacted`. Returns it

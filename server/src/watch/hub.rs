@@ -9,7 +9,8 @@
 //! synced watcher, every matching event from its start revision to `next - 1` has been queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Weak};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use kelson_proto::etcdserverpb::watch_create_request::FilterType;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
@@ -17,7 +18,6 @@ use kelson_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchReques
 use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::cover;
 use kelson_storage::mutant;
-use kelson_storage::store::StoreReader;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::client::{Client, Library};
@@ -81,8 +81,8 @@ pub(super) struct StreamState {
     /// The auth revision at which the actor was last identified. A user of that name who was added later is another one.
     pub(super) identified_at: u64,
     pub(super) client: Client,
-    /// The reader of the watchers' past events, for as long as it exists. Otherwise they come from the hub's source.
-    pub(super) held_history: Weak<StoreReader>,
+    /// Set by [`Hub::expect_moved`].
+    moved_starts: Option<RangeInclusive<u64>>,
     pub(super) watchers: BTreeMap<i64, Slot>,
     /// The first candidate for an automatically assigned watch id. It never decreases.
     next_id: i64,
@@ -139,7 +139,7 @@ impl Hub {
             actor: None,
             identified_at: u64::MAX,
             client: Client::default(),
-            held_history: Weak::new(),
+            moved_starts: None,
             watchers: BTreeMap::new(),
             next_id: 0,
         };
@@ -154,10 +154,10 @@ impl Hub {
         }
     }
 
-    /// Lets the watchers of `stream` read their past events from `held`.
-    pub(crate) fn set_held_history(&mut self, stream: StreamId, held: Weak<StoreReader>) {
+    /// Records that a watcher of `stream` with one of these start revisions may continue one that a member has sent away.
+    pub(crate) fn expect_moved(&mut self, stream: StreamId, starts: RangeInclusive<u64>) {
         if let Some(state) = self.streams.get_mut(&stream) {
-            state.held_history = held;
+            state.moved_starts = Some(starts);
         }
     }
 
@@ -274,7 +274,10 @@ impl Hub {
             quiet: true,
             resume_revision: if start == 0 { current } else { start },
             replays_at: None,
-            has_returned: state.held_history.strong_count() > 0,
+            has_moved: state
+                .moved_starts
+                .as_ref()
+                .is_some_and(|starts| starts.contains(&start)),
             place: Place::Ended,
         });
         state.watchers.insert(id, slot);
@@ -375,12 +378,12 @@ impl Hub {
     }
 
     /// Whether every event up to `next - 1` has been queued for the watcher, and `next - 1` is not before its
-    /// start revision. A watcher that this member has sent away may start at `next`, because its client chose that
+    /// start revision. A watcher that a member has sent away may start at `next`, because its client chose that
     /// revision only to resume it.
-    fn is_complete(&self, watcher: &Watcher) -> bool {
+    pub(super) fn is_complete(&self, watcher: &Watcher) -> bool {
         match watcher.place {
             Place::Synced { floor } => {
-                floor <= self.next && (watcher.start_revision < self.next || watcher.has_returned)
+                floor <= self.next && (watcher.start_revision < self.next || watcher.has_moved)
             }
             Place::Unsynced { .. } | Place::Ended => false,
         }
@@ -388,7 +391,7 @@ impl Hub {
 
     /// Queues a progress notification after the events that it covers, and returns whether it did. If the queue is full it is
     /// dropped, as in etcd; clients repeat the request.
-    fn push_progress(&self, send_queue: &SendQueue, watch_id: i64, present: Present) -> bool {
+    pub(super) fn push_progress(&self, send_queue: &SendQueue, watch_id: i64, present: Present) -> bool {
         if !send_queue.has_capacity() {
             return false;
         }

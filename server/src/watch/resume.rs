@@ -6,7 +6,7 @@
 use kelson_storage::store::event_ring::RingRead;
 
 use super::hub::Hub;
-use super::source::Source;
+use super::source::{Present, Source};
 use super::stream::StreamId;
 use super::watchers::{Place, Watcher};
 
@@ -18,6 +18,8 @@ const SEARCHED_EVENTS_MAX: usize = 1024;
 pub(crate) struct Resumption {
     /// The oldest revision at which a watcher would resume; `None` without watchers. A compaction behind it cancels that watcher.
     pub(crate) oldest_revision: Option<u64>,
+    /// Whether a watcher would resume too far back for the event ring. A compaction that this member has missed could cancel it.
+    pub(crate) needs_old_events: bool,
     /// Whether a watcher still waits for past events.
     pub(crate) awaits_history: bool,
     /// Whether a watcher could get an event from just before its creation.
@@ -36,8 +38,24 @@ impl Hub {
         }
     }
 
-    /// Returns the prospects of the watchers of `stream`.
-    pub(crate) fn resumption(&self, stream: StreamId) -> Resumption {
+    /// Sends an early progress notification to each watcher of `stream` that has asked for those, and would resume before revision
+    /// `recent_from`. The watcher then resumes at the current revision.
+    pub(crate) fn notify_old_watchers(&mut self, stream: StreamId, recent_from: u64, present: Present) {
+        let Some(state) = self.streams.get(&stream) else {
+            return;
+        };
+        for slot in state.watchers.values() {
+            let watcher = self.watchers.at(*slot);
+            let is_due =
+                watcher.progress_notify && resumes_before(watcher, recent_from) && self.is_complete(watcher);
+            if is_due && self.push_progress(&state.send_queue, watcher.id, present) {
+                self.watchers.at_mut(*slot).resume_revision = self.next - 1;
+            }
+        }
+    }
+
+    /// Returns the prospects of the watchers of `stream`. Revisions before `recent_from` count as old.
+    pub(crate) fn resumption(&self, stream: StreamId, recent_from: u64) -> Resumption {
         let slots = self
             .streams
             .get(&stream)
@@ -52,11 +70,17 @@ impl Hub {
             }
             let oldest = resumption.oldest_revision.unwrap_or(u64::MAX);
             resumption.oldest_revision = Some(oldest.min(watcher.resume_revision));
+            resumption.needs_old_events |= resumes_before(watcher, recent_from);
             resumption.is_ahead |= watcher.start_revision > self.next;
             resumption.replays_event |= watcher.replays_at == Some(watcher.resume_revision);
         }
         resumption
     }
+}
+
+/// Whether `watcher` would resume before `revision`. The client may already have the events of the watcher's `resume_revision`.
+fn resumes_before(watcher: &Watcher, revision: u64) -> bool {
+    watcher.resume_revision + 1 < revision
 }
 
 /// Whether `watcher` may have an event at exactly the revision at which it resumes.

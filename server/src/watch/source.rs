@@ -79,7 +79,7 @@ impl Source for StoreSource {
     }
 
     fn compacted(&self) -> u64 {
-        self.reader.history_compacted().unwrap_or(0)
+        self.reader.compacted().unwrap_or(0)
     }
 
     fn auth(&self) -> Option<Arc<Auth>> {

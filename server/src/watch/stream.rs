@@ -1,14 +1,14 @@
 //! A client's watch stream as the gRPC service uses it: [`WatchRequests`] in, [`WatchResponses`] out.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::Stream;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kelson_raft::metrics::Gauge;
-use kelson_storage::store::StoreReader;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc, oneshot};
 
 use super::client::Client;
@@ -29,8 +29,8 @@ pub(crate) type StreamId = u64;
 pub(crate) enum Message {
     /// A stream was opened, by this client.
     Open(StreamId, Arc<SendQueue>, Client),
-    /// The stream's watchers may read their past events from this reader.
-    HeldHistory(StreamId, Weak<StoreReader>),
+    /// See [`WatchRequests::expect_moved`].
+    ExpectMoved(StreamId, RangeInclusive<u64>),
     /// A stream was dropped.
     Close(StreamId),
     /// The client sent a request.
@@ -38,7 +38,7 @@ pub(crate) enum Message {
     /// The stream's send queue has drained to half of its capacity.
     Drained(StreamId),
     /// Asks how the stream's watchers would resume.
-    Resumption(StreamId, oneshot::Sender<Resumption>),
+    Resumption(StreamId, u64, oneshot::Sender<Resumption>),
     /// The status page requests the slowest watchers.
     Slowest(oneshot::Sender<Vec<SlowWatcher>>),
 }
@@ -166,17 +166,18 @@ impl WatchRequests {
         self.send(Request::Denied(request, reason.into())).await
     }
 
-    /// Lets the stream's watchers read their past events from `held`, for as long as that reader exists.
-    pub(crate) fn use_held_history(&self, held: Weak<StoreReader>) {
+    /// Records that a watcher of the stream with one of these start revisions may continue one that a member has sent away.
+    pub(crate) fn expect_moved(&self, starts: RangeInclusive<u64>) {
         // A stopped hub ends the stream.
-        let _ = self.hub.send(Message::HeldHistory(self.id, held));
+        let _ = self.hub.send(Message::ExpectMoved(self.id, starts));
     }
 
     /// Returns what would happen to the stream's watchers if the client created them again; `None` if the hub has stopped.
-    pub(crate) async fn resumption(&self) -> Option<Resumption> {
+    /// The event ring of another member is assumed to hold the revisions from `recent_from` on.
+    pub(crate) async fn resumption(&self, recent_from: u64) -> Option<Resumption> {
         let (reply, resumption) = oneshot::channel();
         // A failed send drops `reply`, which ends the wait.
-        let _ = self.hub.send(Message::Resumption(self.id, reply));
+        let _ = self.hub.send(Message::Resumption(self.id, recent_from, reply));
         resumption.await.ok()
     }
 

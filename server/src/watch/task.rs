@@ -267,7 +267,7 @@ impl<S: Source> HubTask<S> {
                 self.hub.set_client(stream, client);
                 self.schedule_progress(stream);
             }
-            Message::HeldHistory(stream, held) => self.hub.set_held_history(stream, held),
+            Message::ExpectMoved(stream, starts) => self.hub.expect_moved(stream, starts),
             Message::Close(stream) => self.hub.close(stream),
             Message::Request(stream, request, permit) => {
                 self.enforce_permissions();
@@ -276,9 +276,11 @@ impl<S: Source> HubTask<S> {
                 self.hub.note_creation(&*self.source);
             }
             Message::Drained(stream) => self.hub.drained(stream),
-            Message::Resumption(stream, reply) => {
+            Message::Resumption(stream, recent_from, reply) => {
                 // The stream may have been dropped.
-                let _ = reply.send(self.hub.resumption(stream));
+                let _ = reply.send(self.hub.resumption(stream, recent_from));
+                self.hub
+                    .notify_old_watchers(stream, recent_from, self.source.present());
             }
             Message::Slowest(reply) => drop(reply.send(self.hub.slowest())),
         }

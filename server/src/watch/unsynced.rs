@@ -67,7 +67,7 @@ impl Hub {
                 rank,
                 interest,
                 position,
-                held_history: streams[&watcher.stream].held_history.clone(),
+                has_moved: watcher.has_moved,
             }
         };
         taken.into_iter().map(turn).collect()

@@ -33,8 +33,8 @@ pub(crate) struct Watcher {
     pub(crate) resume_revision: u64,
     /// The revision of the watcher's creation, if resuming there could deliver an event that preceded the watcher.
     pub(crate) replays_at: Option<u64>,
-    /// Whether the watcher continues one whose stream this member has ended.
-    pub(crate) has_returned: bool,
+    /// Whether the watcher may continue one whose stream a member has ended.
+    pub(crate) has_moved: bool,
     /// The watcher's delivery state.
     pub(crate) place: Place,
 }

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -15,7 +14,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 )
 
 // These tests leave member 0 without a quorum. A client that has no other endpoint must lose nothing by being turned away.
@@ -99,55 +97,16 @@ func TestQuietWatcherBehindACompactionOutlastsAnOutage(t *testing.T) {
 	check(t, receive(resumable, 1))
 }
 
-func TestWatcherThatWasSentAwayResumesBehindANewCompaction(t *testing.T) {
-	c := startCluster(t)
-	ctx, other := within(t), c.client(0)
-	// The client opens its second stream late, as it does when it has to log in first.
-	var streams atomic.Int32
-	compacted, release := context.WithCancel(ctx)
-	defer release()
-	config := c.config(c.endpoints[0])
-	config.DialOptions = []grpc.DialOption{grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc,
-		conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-		if streams.Add(1) > 1 {
-			<-compacted.Done()
-		}
-		return open(ctx, desc, conn, method, options...)
-	})}
-	client := must(clientv3.New(config))(t)
-	defer client.Close()
-	quiet, busy := must(watch(ctx, client, "quiet"))(t), must(watch(ctx, client, "busy"))(t)
-	c.loseQuorum()
-	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 1 })
-
-	c.start(1)
-	first := must(other.Put(ctx, "busy", "1"))(t).Header.Revision
-	must(other.Compact(ctx, must(other.Put(ctx, "busy", "2"))(t).Header.Revision))(t)
-	if response := <-other.Watch(ctx, "busy", clientv3.WithRev(first)); !errors.Is(response.Err(), rpctypes.ErrCompacted) {
-		t.Errorf("a watcher that was not sent away: %v", response.Err())
-	}
-	release()
-	check(t, receive(busy, 2))
-	last := must(other.Put(ctx, "quiet", ""))(t).Header.Revision
-	check(t, receive(quiet, 1))
-
-	// The open stream does not keep the history.
-	must(other.Compact(ctx, last, clientv3.WithCompactPhysical()))(t)
-	if response := <-client.Watch(ctx, "busy", clientv3.WithRev(first)); !errors.Is(response.Err(), rpctypes.ErrCompacted) {
-		t.Errorf("a later watcher: %v", response.Err())
-	}
-}
-
 func TestWatchThatBeganBehindAWriteDoesNotGetThatWriteAfterAnOutage(t *testing.T) {
 	c := startCluster(t)
 	ctx, client := within(t), c.client(0)
 	must(client.Put(ctx, "key", "before"))(t)
 	early := must(watch(ctx, client, "key"))(t)
-	// This stream can resume, so the count shows that the member has begun to end streams.
-	must(watch(ctx, c.client(0), "other"))(t)
 	// These writes push the first one out of the event ring.
 	fill(ctx, t, client, "filler", 8, noise(1, 1<<20))
 	must(client.Put(ctx, "late", "before"))(t)
+	// This stream can resume, so the count shows that the member has begun to end streams.
+	must(watch(ctx, c.client(0), "other"))(t)
 	c.loseQuorum()
 	late := must(watch(ctx, c.client(0), "late"))(t)
 	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 4 })
@@ -181,36 +140,44 @@ func TestWatcherThatWasSentAwayGetsProgressWithoutAFurtherWrite(t *testing.T) {
 	}
 }
 
-// This is the situation of kubeadm's kube-apiserver, which lists everything again after `no leader`.
-func TestWatchThatRequiresALeaderOutlastsAStallOfTheLeadersDisk(t *testing.T) {
-	c := startCluster(t)
-	ctx, failPoints := within(t), listeners(t, 1)[0]
+// leadWithFailPoints makes member 0 the leader. The returned function stalls its disk for 10 s, and waits for a write of the other members.
+func (c *cluster) leadWithFailPoints(ctx context.Context) (stall func()) {
+	t, failPoints := c.t, listeners(c.t, 1)[0]
 	c.kill(0)
 	c.setup.environment = []string{"GOFAIL_HTTP=" + failPoints}
 	c.start(0)
 	client := c.client(0)
-	revision := must(client.Get(ctx, "key"))(t).Header.Revision
+	must(client.Get(ctx, "key"))(t)
 	id := must(client.Status(ctx, c.endpoints[0]))(t).Header.MemberId
 	untilDone(ctx, t, func(ctx context.Context) error {
 		_, err := c.client(c.leader(ctx)).MoveLeader(ctx, id)
 		return err
 	})
 	must(client.Get(ctx, "key"))(t)
-	changes := client.Watch(clientv3.WithRequireLeader(ctx), "key", clientv3.WithRev(revision+1))
-
-	stall := must(http.NewRequest(http.MethodPut, "http://"+failPoints+"/raftBeforeSave", strings.NewReader("1*sleep(10000)")))(t)
-	response, err := http.DefaultClient.Do(stall)
-	if errors.Is(err, syscall.ECONNREFUSED) {
-		t.Skip("only a debug build has fail points")
+	return func() {
+		request := must(http.NewRequest(http.MethodPut, "http://"+failPoints+"/raftBeforeSave", strings.NewReader("1*sleep(10000)")))(t)
+		response, err := http.DefaultClient.Do(request)
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			t.Skip("only a debug build has fail points")
+		}
+		check(t, must(response, err)(t).Body.Close())
+		other := c.client(1)
+		untilDone(ctx, t, func(ctx context.Context) error {
+			_, err := other.Put(ctx, "other", "")
+			return err
+		})
 	}
-	check(t, must(response, err)(t).Body.Close())
-	other := c.client(1)
-	untilDone(ctx, t, func(ctx context.Context) error {
-		_, err := other.Put(ctx, "other", "")
-		return err
-	})
+}
+
+// This is the situation of kubeadm's kube-apiserver, which lists everything again after `no leader`.
+func TestWatchThatRequiresALeaderOutlastsAStallOfTheLeadersDisk(t *testing.T) {
+	c, ctx := startCluster(t), within(t)
+	stall, client := c.leadWithFailPoints(ctx), c.client(0)
+	revision := must(client.Get(ctx, "key"))(t).Header.Revision
+	changes := client.Watch(clientv3.WithRequireLeader(ctx), "key", clientv3.WithRev(revision+1))
+	stall()
 	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count > 0 })
-	must(other.Put(ctx, "key", ""))(t)
+	must(c.client(1).Put(ctx, "key", ""))(t)
 	check(t, receive(changes, 1))
 }
 

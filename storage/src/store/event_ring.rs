@@ -74,6 +74,15 @@ impl EventRing {
         self.inner.lock().batches.front().map(|batch| batch.revision)
     }
 
+    /// Returns the oldest revision that the ring will still hold after it has taken in half of its capacity; `None` if it is empty.
+    /// This is an estimate, which assumes that all revisions have the same size.
+    pub fn oldest_lasting(&self) -> Option<u64> {
+        let inner = self.inner.lock();
+        let (newest, count) = (inner.batches.back()?.revision, inner.batches.len());
+        let lasting = (self.bytes_max / 2 / (inner.bytes / count)).clamp(1, count);
+        Some(newest + 1 - lasting as u64)
+    }
+
     /// Returns the events of `revision`, if the ring holds them.
     pub fn get(&self, revision: u64) -> Option<Arc<EventBatch>> {
         let inner = self.inner.lock();

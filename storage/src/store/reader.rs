@@ -9,7 +9,6 @@ use parking_lot::MutexGuard;
 
 use super::apply::compare::{self, Before, Undecided};
 use super::event_ring::EventRing;
-use super::history::Hold;
 use super::outcome::{Applied, TxnApplied};
 use super::pins::{Pin, WaitingCompaction};
 use super::query::{Basis, RangeQuery, named_revision};
@@ -39,13 +38,11 @@ const PREFETCHED_ROWS_MAX: usize = 32;
 #[derive(Clone)]
 pub struct StoreReader {
     pub(super) shared: Arc<Shared>,
-    /// Set by [`StoreReader::holding_history`].
-    pub(super) hold: Option<Arc<Hold>>,
 }
 
 impl StoreReader {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, hold: None }
+        Self { shared }
     }
 
     /// Returns a view of the keys at the current revision.

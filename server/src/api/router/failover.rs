@@ -13,14 +13,13 @@ use kelson_raft::node::{Inability, InabilityCause, Node};
 use tokio::time::Instant;
 
 use crate::api::services::ServiceContext;
-use crate::api::services::failover::{brief_wait, leaderless_limit, read_wait, unable_until};
+use crate::api::services::failover::{
+    REPORT_INTERVAL, brief_wait, leaderless_limit, read_wait, unable_until,
+};
 use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::{end_with, timeout};
 use crate::security::auth::Peer;
 use crate::watch::Library;
-
-/// The pause between two reports of a peer; see [`kelson_raft::node::PeerStatus`].
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a call is treated while this member is unable to serve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

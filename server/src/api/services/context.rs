@@ -21,7 +21,6 @@ use tokio_util::task::TaskTracker;
 use super::GRPC_OVERHEAD_BYTES;
 use super::access::Caller;
 use super::failover::Failover;
-use super::held_history::HeldHistory;
 use super::metrics::RequestMeters;
 use super::near_quota::NearQuotaCompactions;
 use super::prefix_quota::PrefixQuotas;
@@ -113,8 +112,6 @@ pub(crate) struct Shared {
     pub fairness: Arc<Fairness>,
     /// Sends clients elsewhere while this member is unable to serve.
     pub failover: Arc<Failover>,
-    /// The history for watchers that were sent away and come back.
-    pub held_history: Arc<HeldHistory>,
     /// Set at startup if tracing is enabled.
     pub tracer: OnceLock<Tracer>,
     /// Set at startup if `--quota-prefix-bytes` has a rule.
@@ -173,7 +170,6 @@ impl ServiceContext {
                 backups: Arc::default(),
                 archive: Arc::default(),
                 failover: Arc::default(),
-                held_history: Arc::default(),
                 tracer: OnceLock::new(),
                 prefix_quotas: OnceLock::new(),
                 near_quota: Arc::default(),

@@ -30,6 +30,9 @@ const READ_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How many election timeouts without a leader end a stream that needs one. Source: etcd `maxNoLeaderCnt`.
 const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
+/// The pause between two reports of a peer; see [`kelson_raft::node::PeerStatus`].
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The setting and the counter of `--client-failover`.
 #[derive(Default)]
 pub(crate) struct Failover {
@@ -135,17 +138,19 @@ impl ServiceContext {
     }
 }
 
-/// Logs one line whenever `node` becomes unable to serve, and one when that ends. It returns when the node stops.
-pub(crate) async fn log_changes(node: Node) {
+/// Tells the log and the peers whenever `node` becomes unable to serve, and when that ends. It returns when the node stops.
+pub(crate) async fn report_changes(node: Node) {
     let mut states = node.inability_changes();
     loop {
         let Ok(Some(state)) = states.wait_for(Option::is_some).await.map(|state| *state) else {
             return;
         };
+        node.report_inability(true);
         tracing::warn!(cause = %state.cause, "this member is unable to serve writes and linearizable reads");
         if states.wait_for(Option::is_none).await.is_err() {
             return;
         }
+        node.report_inability(false);
         tracing::info!(took = ?state.since.elapsed(), "this member is able to serve again");
     }
 }

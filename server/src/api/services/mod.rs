@@ -14,7 +14,6 @@ mod context;
 pub(crate) mod downgrade;
 pub(crate) mod failover;
 pub mod health;
-mod held_history;
 pub mod kv;
 pub mod lease;
 pub mod maintenance;

@@ -16,7 +16,7 @@ use kelson_storage::auth::Auth;
 
 use super::ServiceContext;
 use super::access::Verdict;
-use super::watch_move::{Moves, time_to_move};
+use super::watch_move::{Moves, moved_starts, time_to_move};
 use crate::base::woken::when_woken;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::repeated::RepeatedField;
@@ -43,8 +43,8 @@ pub(crate) fn watch_of(
     let remote = peer.and_then(|peer| peer.address());
     let client = Client { remote, library };
     let (hub, responses) = context.watch_hub.open_stream_from(client).split();
-    if peer.is_some_and(|peer| peer.returns().has_ended_streams()) {
-        hub.use_held_history(context.shared.held_history.reader());
+    if let Some(starts) = moved_starts(&context, moves, peer) {
+        hub.expect_moved(starts);
     }
     Box::pin(WatchSession {
         may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),

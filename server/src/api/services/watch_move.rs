@@ -1,9 +1,10 @@
 //! Decides when a member that is unable to serve ends a watch stream of etcd's Go client, so that the client resumes its watchers on
-//! another member.
+//! another member, and which new streams may continue such a stream.
 //!
 //! An open stream loses nothing: its watchers get their events once the member has caught up. Resuming them has risks, so a stream stays
-//! if its client has no other member, or if one of its watchers is known not to resume exactly.
+//! if its client has no other member, or if one of its watchers might not resume exactly.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +12,17 @@ use kelson_raft::node::{Inability, InabilityCause, Node};
 use tokio::time::Instant;
 
 use super::ServiceContext;
-use super::failover::{leaderless_limit, unable_until};
+use super::failover::{REPORT_INTERVAL, leaderless_limit, unable_until};
 use crate::rpc::errors::ClientError;
+use crate::security::auth::Peer;
 use crate::watch::WatchRequests;
 
 /// Time for which this member must have been unable to serve before it ends a stream, in election timeouts. Resuming many watchers is
 /// work, which an ordinary election should not cause.
 const MOVE_TIMEOUTS: u32 = 2;
+
+/// Time within which the other members learn that a member is unable to serve, from its report or from the lack of one.
+const NOTICED_WITHIN: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// Least age of a stream that is ended, and the time between two checks whether it can be. A client with other members loses this much
 /// whenever its turn falls on this member again.
@@ -51,19 +56,27 @@ pub(super) async fn time_to_move(
         peer.returns().stream_opened(opened);
     }
     let requires_leader = moves == Moves::IfLeaderIsKnown;
+    let mut delay = MOVE_TIMEOUTS * node.election_timeout();
+    if !requires_leader {
+        delay = delay.max(NOTICED_WITHIN);
+    }
     loop {
         let earliest = Instant::now() + CHECK_EVERY;
         let state = unable_until(node, |state| {
-            (requires_leader || !node.is_replica())
-                .then(|| earliest.max(state.since + MOVE_TIMEOUTS * node.election_timeout()))
+            (requires_leader || !node.is_replica()).then(|| earliest.max(state.since + delay))
         })
         .await;
-        let Some(watchers) = stream.resumption().await else {
+        let reader = context.reader();
+        let recent_from = reader
+            .event_ring()
+            .oldest_lasting()
+            .unwrap_or(reader.revision() + 1);
+        let Some(watchers) = stream.resumption(recent_from).await else {
             continue;
         };
         let is_compacted = watchers
             .oldest_revision
-            .is_some_and(|oldest| Some(oldest) < context.reader().compacted());
+            .is_some_and(|oldest| Some(oldest) < reader.compacted());
         let would_be_refused_here = requires_leader && node.status().leader == 0;
         // The clients of a replica have chosen it for its place, and expect to sit out a partition there.
         if node.is_replica() || would_be_refused_here || is_compacted || watchers.replays_event {
@@ -77,15 +90,45 @@ pub(super) async fn time_to_move(
                 .streams_keep_coming_back(state.since, Instant::now())
         });
         let has_no_other_member = comes_back && !watchers.is_ahead;
-        if watchers.awaits_history || has_no_other_member {
+        // A stream that requires a leader has asked for an error rather than silence.
+        let could_meet_compaction = watchers.needs_old_events && !requires_leader;
+        if watchers.awaits_history || could_meet_compaction || has_no_other_member {
             continue;
         }
         if let Some(peer) = peer {
             peer.returns().stream_ended(state.since, Instant::now());
         }
-        context.shared.held_history.expect_return();
         return context.shared.failover.turn_away_stream();
     }
+}
+
+/// Returns the start revisions with which a watcher of a new stream may continue one that a member has sent away; `None` if no member can
+/// have done so. Such a watcher gets what it would have got on its old stream: progress notifications, and events behind a new compaction.
+pub(super) fn moved_starts(
+    context: &ServiceContext,
+    moves: Moves,
+    peer: Option<&Peer>,
+) -> Option<RangeInclusive<u64>> {
+    if moves == Moves::Never {
+        return None;
+    }
+    let (node, next) = (&context.node, context.reader().revision() + 1);
+    if peer.is_some_and(|peer| peer.returns().expects_stream(Instant::now())) {
+        return Some(1..=next);
+    }
+    let voters = node.members().into_iter().filter(|member| !member.is_learner);
+    let compacted = voters
+        .filter_map(|voter| node.peer_status(voter.id))
+        .filter(|status| status.is_unable || status.at.elapsed() > NOTICED_WITHIN)
+        .filter_map(|status| status.compacted)
+        .min()?;
+    // Some other error would have ended a stream that requires a leader, so a compaction may do that too.
+    let first = if moves == Moves::IfLeaderIsKnown {
+        next
+    } else {
+        compacted.max(1)
+    };
+    Some(first..=next)
 }
 
 /// Whether `state` ends a stream that requires a leader and cannot move. With the other causes, the member may only be catching up.

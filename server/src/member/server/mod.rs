@@ -339,9 +339,6 @@ impl Server {
             tracer: None,
         };
         server.spawn_until_drained(monitor);
-        if context.shared.failover.is_enabled() {
-            server.spawn_until_drained(context.shared.held_history.clone().run(server.node.clone()));
-        }
         let context = Arc::new(context);
         let clients = Clients {
             metrics_site: bound.metrics_site,
@@ -482,7 +479,7 @@ impl Server {
         else {
             return;
         };
-        self.spawn_until_drained(failover::log_changes(self.node.clone()));
+        self.spawn_until_drained(failover::report_changes(self.node.clone()));
         let certificates = endpoints.certificates().clone();
         let gateway = Gateway::new(
             front.clone(),

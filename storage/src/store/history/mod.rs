@@ -4,13 +4,10 @@
 //! if most of them belong to the span. `walk` goes through the index, so its time depends only on the span's keys and
 //! changes. [`StoreReader::history_of`] chooses between them, as a query planner does.
 
-mod hold;
 mod scan;
 #[cfg(test)]
 mod tests;
 mod walk;
-
-pub(super) use hold::Hold;
 
 use super::outcome::EventBatch;
 use super::{ReadError, StoreReader};
@@ -74,7 +71,7 @@ impl StoreReader {
                 (walk_steps, has_walked_far) = (Some(revision_cost), true);
             }
             if let Some(steps_max) = walk_steps
-                && let Some(rest) = walk::read(self, span, history.next, wanted_bytes, steps_max)?
+                && let Some(rest) = walk::read(&self.shared, span, history.next, wanted_bytes, steps_max)?
             {
                 history.batches.extend(rest.batches);
                 history.read_bytes += rest.read_bytes;
@@ -106,7 +103,7 @@ impl StoreReader {
     /// Estimates the cost of scanning main revision `main`. The size of the compact revision is not known, so it counts as huge.
     fn scan_cost_of(&self, main: u64) -> u64 {
         let state = self.shared.state.lock();
-        match self.history_compacted_in(&state) == Some(main) {
+        match state.compacted == Some(main) {
             true => u64::MAX,
             false => state.history.links(main) * ROW_COST,
         }

@@ -18,7 +18,7 @@ impl StoreReader {
     /// `bytes` of records. Rejected as compacted if `from` is below the compact revision.
     pub fn history(&self, from: u64, bytes: usize) -> Result<HistoryBatch, ReadError> {
         let present = self.revision();
-        if self.history_compacted() > Some(from) {
+        if self.compacted() > Some(from) {
             return Err(Rejected::Compacted.into());
         }
         if from > present {
@@ -31,7 +31,7 @@ impl StoreReader {
         self.complete_last_revision(&mut rows)?;
         // The check is repeated after the read, because a compaction may have deleted rows meanwhile. The
         // watcher would miss their events without an error.
-        let compacted = self.history_compacted();
+        let compacted = self.compacted();
         if compacted > Some(from) {
             return Err(Rejected::Compacted.into());
         }

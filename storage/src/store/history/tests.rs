@@ -17,10 +17,6 @@ const SPANS: [Span<'static>; 4] = [
     Span::From(b"x", None),
 ];
 
-/// Kinds of steps for [`run`].
-const COMPACT: u8 = 14;
-const CHECKPOINT: u8 = 15;
-
 fn put(key: impl Into<Bytes>, value_bytes: usize) -> Put {
     Put {
         key: key.into(),
@@ -44,10 +40,10 @@ fn run(mut fixture: Fixture, kind: u8, key: usize) -> Fixture {
             success: KEYS[key..].iter().map(|key| TxnOp::Put(put(*key, 3))).collect(),
             ..Txn::default()
         }),
-        COMPACT => Command::Compact {
+        14 => Command::Compact {
             revision: fixture.store.reader().revision().cast_signed() - 3 * key as i64,
         },
-        CHECKPOINT..18 => {
+        15..18 => {
             fixture.checkpointer.step(false).unwrap();
             return fixture;
         }
@@ -111,37 +107,6 @@ proptest! {
                     prop_assert_eq!(read_all(&reader, span, from, bytes).0, scanned(&reader, span, from));
                 }
             }
-        }
-    }
-
-    #[test]
-    fn held_history_equals_that_of_a_store_without_the_later_compactions(
-        before in prop::collection::vec((0..19_u8, 0..KEYS.len()), 1..20),
-        after in prop::collection::vec((0..18_u8, 0..KEYS.len()), 1..20),
-    ) {
-        let play = |fixture, (kind, key): &(u8, usize)| run(fixture, *kind, *key);
-        let [fixture, control] = [(); 2].map(|()| before.iter().fold(Fixture::new(), play));
-        let held = fixture.store.reader().holding_history();
-        let finish_compaction = [(CHECKPOINT, 0); 4];
-        let steps = after.iter().chain(&[(COMPACT, 0)]).chain(&finish_compaction);
-        let fixture = steps.fold(fixture, play);
-        let control = after.iter().filter(|(kind, _)| *kind != COMPACT).fold(control, play);
-        let expected = control.store.reader();
-        let first = expected.compacted().unwrap_or(1).max(1);
-        for span in SPANS {
-            for from in first..=held.revision() {
-                let events = scanned(&expected, span, from);
-                prop_assert_eq!(&read_all(&held, span, from, 50).0, &events);
-                prop_assert_eq!(&scanned(&held, span, from), &events);
-            }
-        }
-
-        // Once the compaction stops waiting, the reader must not take deleted events for absent ones.
-        held.stop_waiting_for_reads();
-        let _fixture = finish_compaction.iter().fold(fixture, play);
-        for from in first..held.revision() {
-            let read = held.history_of(SPANS[2], from, 50);
-            prop_assert!(matches!(read, Err(ReadError::Rejected(Rejected::Compacted))));
         }
     }
 }

@@ -14,9 +14,9 @@ use crate::error::Fault;
 use crate::mvcc::index::IndexRoot;
 use crate::mvcc::range::{Records, Span};
 use crate::revision::Revision;
+use crate::store::Shared;
 use crate::store::recovery::FIRST_REVISION;
 use crate::store::state::row_missing;
-use crate::store::{Shared, StoreReader};
 
 /// Number of the oldest changes that a walk keeps, plus the rest of their last revision. It bounds the walk's memory.
 const CHANGES_KEPT: usize = if cfg!(test) { 4 } else { 4096 };
@@ -29,16 +29,15 @@ const LINKS_PER_LOCK: usize = if cfg!(test) { 3 } else { 1024 };
 /// Returns `None` if the caller has to scan instead: the walk would visit more than `steps_max` keys and links, the links
 /// do not reach back to `from`, or a compaction or a snapshot has interfered.
 pub(super) fn read(
-    reader: &StoreReader,
+    shared: &Shared,
     span: Span<'_>,
     from: u64,
     bytes: usize,
     steps_max: u64,
 ) -> Result<Option<SpanHistory>, Fault> {
-    let shared = &*reader.shared;
     let state = shared.state.lock();
     let (root, present, generation) = (state.visible_root(), state.revision, state.generation);
-    let compacted = reader.history_compacted_in(&state);
+    let compacted = state.compacted;
     // The links of the compact revision itself are not needed: of its changes, only each key's last one counts.
     let first_linked = from.max(compacted.unwrap_or(0) + 1).max(FIRST_REVISION + 1);
     let is_linked = state.history.first_main() <= first_linked && compacted <= Some(from);
@@ -75,8 +74,7 @@ pub(super) fn read(
     // This check comes last, because links and rows may have been deleted while they were read.
     let state = shared.state.lock();
     let tables = Arc::clone(&state.tables);
-    let compacted_now = reader.history_compacted_in(&state);
-    if state.generation != generation || (compacted_now != compacted && compacted_now >= Some(from)) {
+    if state.generation != generation || (state.compacted != compacted && state.compacted >= Some(from)) {
         return Ok(None);
     }
     drop(state);
