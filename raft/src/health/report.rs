@@ -31,6 +31,8 @@ pub(crate) struct ServingReport {
     pub(crate) is_unable: bool,
     #[prost(uint64, tag = "2")]
     pub(crate) compacted: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) ring_began_at: u64,
 }
 
 /// The health of the sender. Times are in microseconds; [`DiskState`] explains them.

@@ -30,6 +30,8 @@ pub struct PeerStatus {
     pub is_unable: bool,
     /// The peer's compact revision, or 0 if it had none. It is `None` for a release before 0.7.0.
     pub compacted: Option<u64>,
+    /// The first revision of the peer's event ring since its last start or snapshot. It is `None` for a release before 0.7.0.
+    pub ring_began_at: Option<u64>,
 }
 
 /// The newest status of each peer.
@@ -68,6 +70,11 @@ impl PeerStatuses {
         ServingReport {
             is_unable: self.is_unable.load(Ordering::Relaxed),
             compacted: self.store.compacted().unwrap_or(0),
+            ring_began_at: self
+                .store
+                .event_ring()
+                .began_at()
+                .unwrap_or_else(|| self.store.revision() + 1),
         }
     }
 
@@ -97,6 +104,7 @@ impl PeerStatuses {
             at: Instant::now(),
             is_unable: serving.is_some_and(|serving| serving.is_unable),
             compacted: serving.map(|serving| serving.compacted),
+            ring_began_at: serving.map(|serving| serving.ring_began_at),
         };
         self.peers.lock().insert(peer, status);
     }

@@ -50,7 +50,8 @@ pub(crate) struct Turn {
     pub(crate) interest: Interest,
     /// The first revision that the watcher still needs.
     pub(crate) position: u64,
-    /// Whether a member may have sent the watcher away. It then gets compacted events that the event ring still holds.
+    /// Whether a member may have sent the watcher away. It then gets compacted events that the event ring still holds, unless it
+    /// needs previous pairs.
     pub(crate) has_moved: bool,
 }
 
@@ -163,7 +164,7 @@ impl HistoryReader {
                 Ok((batch, read_bytes)) => (Arc::new(batch), read_bytes),
                 Err(ReadError::Fault(fault)) => return Err(fault),
                 // The store rejects history for no other reason.
-                Err(ReadError::Rejected(_)) if turn.has_moved => {
+                Err(ReadError::Rejected(_)) if turn.has_moved && !turn.interest.prev_kv => {
                     return serve_from_ring(turn, source, work_bytes);
                 }
                 Err(ReadError::Rejected(_)) => return Ok(Outcome::Compacted(source.compacted())),
@@ -204,11 +205,7 @@ impl HistoryReader {
 
 /// Serves a turn whose position has been compacted from the event ring, if that still holds it. Adds the cost to `work_bytes`.
 fn serve_from_ring(turn: &Turn, source: &impl Source, work_bytes: &mut usize) -> Result<Outcome, Fault> {
-    let Interest {
-        range,
-        filters,
-        prev_kv,
-    } = &turn.interest;
+    let Interest { range, filters, .. } = &turn.interest;
     let present = source.present().revision;
     // Revision 1 is that of an empty store, and has no events.
     let mut next = turn.position.max(2);
@@ -220,7 +217,7 @@ fn serve_from_ring(turn: &Turn, source: &impl Source, work_bytes: &mut usize) ->
         for event in &batch.events {
             *work_bytes += event.key.len();
             if range.span().contains(&event.key) && filters.pass(event.kind) {
-                let encoded = Encoder::new(batch, event).bytes(*prev_kv, source)?;
+                let encoded = Encoder::new(batch, event).bytes(false, source)?;
                 bytes += encoded.len();
                 events.push((batch.revision, encoded));
             }

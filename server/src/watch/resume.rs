@@ -18,8 +18,9 @@ const SEARCHED_EVENTS_MAX: usize = 1024;
 pub(crate) struct Resumption {
     /// The oldest revision at which a watcher would resume; `None` without watchers. A compaction behind it cancels that watcher.
     pub(crate) oldest_revision: Option<u64>,
-    /// Whether a watcher would resume too far back for the event ring. A compaction that this member has missed could cancel it.
-    pub(crate) needs_old_events: bool,
+    /// Whether a watcher would resume too far back for the event ring, or needs previous pairs, which the ring lacks. A compaction that this
+    /// member has missed could cancel it.
+    pub(crate) needs_database: bool,
     /// Whether a watcher still waits for past events.
     pub(crate) awaits_history: bool,
     /// Whether a watcher could get an event from just before its creation.
@@ -41,6 +42,10 @@ impl Hub {
     /// Sends an early progress notification to each watcher of `stream` that has asked for those, and would resume before revision
     /// `recent_from`. The watcher then resumes at the current revision.
     pub(crate) fn notify_old_watchers(&mut self, stream: StreamId, recent_from: u64, present: Present) {
+        // No notification can take a watcher beyond the current revision.
+        if recent_from >= self.next {
+            return;
+        }
         let Some(state) = self.streams.get(&stream) else {
             return;
         };
@@ -70,7 +75,7 @@ impl Hub {
             }
             let oldest = resumption.oldest_revision.unwrap_or(u64::MAX);
             resumption.oldest_revision = Some(oldest.min(watcher.resume_revision));
-            resumption.needs_old_events |= resumes_before(watcher, recent_from);
+            resumption.needs_database |= watcher.prev_kv || resumes_before(watcher, recent_from);
             resumption.is_ahead |= watcher.start_revision > self.next;
             resumption.replays_event |= watcher.replays_at == Some(watcher.resume_revision);
         }
@@ -78,9 +83,9 @@ impl Hub {
     }
 }
 
-/// Whether `watcher` would resume before `revision`. The client may already have the events of the watcher's `resume_revision`.
+/// Whether `watcher` would resume before `revision`. Revision 1 does not count, because it has no events.
 fn resumes_before(watcher: &Watcher, revision: u64) -> bool {
-    watcher.resume_revision + 1 < revision
+    watcher.resume_revision.max(2) < revision
 }
 
 /// Whether `watcher` may have an event at exactly the revision at which it resumes.

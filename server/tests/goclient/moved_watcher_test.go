@@ -46,9 +46,9 @@ func putTwiceAndCompact(ctx context.Context, t *testing.T, client *clientv3.Clie
 	return first
 }
 
-func expectCompacted(ctx context.Context, t *testing.T, client *clientv3.Client, revision int64) {
+func expectCompacted(ctx context.Context, t *testing.T, client *clientv3.Client, revision int64, options ...clientv3.OpOption) {
 	t.Helper()
-	response := <-clientv3.NewWatcher(client).Watch(ctx, "busy", clientv3.WithRev(revision))
+	response := <-clientv3.NewWatcher(client).Watch(ctx, "busy", append(options, clientv3.WithRev(revision))...)
 	if !errors.Is(response.Err(), rpctypes.ErrCompacted) {
 		t.Errorf("a watcher that no member can have sent away: %v", response.Err())
 	}
@@ -87,6 +87,7 @@ func TestMovedWatcherResumesBehindACompactionOnAnotherMember(t *testing.T) {
 	check(t, receive(quiet, 1))
 
 	expectCompacted(ctx, t, other, early)
+	expectCompacted(ctx, t, other, missed, clientv3.WithPrevKV())
 	expectCompacted(clientv3.WithRequireLeader(ctx), t, other, missed)
 }
 
@@ -117,18 +118,40 @@ func TestMovedWatcherOfASilentMemberGetsProgressWithoutAFurtherWrite(t *testing.
 	c.kill(0)
 }
 
-func TestWatcherOlderThanTheEventRingIsMovedOnlyIfItTakesProgressNotifications(t *testing.T) {
-	c, ctx := startCluster(t), within(t)
-	// This client never resumes, so it gets an event only if its stream stays.
-	client, _ := c.clientThatResumesAt(ctx, 0)
-	stays := must(watch(ctx, client, "quiet"))(t)
-	moves := c.client(0).Watch(ctx, "quiet", clientv3.WithProgressNotify())
-	fill(ctx, t, client, "filler", 8, noise(1, 1<<20))
-	c.loseQuorum()
-	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 4 })
-	c.start(1)
-	putTwiceAndCompact(ctx, t, client)
-	must(client.Put(ctx, "quiet", ""))(t)
-	check(t, receive(stays, 1))
-	check(t, receive(moves, 1))
+func TestWatcherStaysIfNoEventRingCouldServeIt(t *testing.T) {
+	for _, reason := range []string{"large writes", "a restart", "previous pairs"} {
+		t.Run(reason, func(t *testing.T) {
+			c, ctx := startCluster(t), within(t)
+			// This client never resumes, so it gets an event only if its stream stays.
+			client, _ := c.clientThatResumesAt(ctx, 0)
+			for range 100 {
+				must(client.Put(ctx, "small", ""))(t)
+			}
+			var options []clientv3.OpOption
+			if reason == "previous pairs" {
+				options = append(options, clientv3.WithPrevKV())
+			}
+			stays := client.Watch(ctx, "quiet", options...)
+			moves := c.client(0).Watch(ctx, "quiet", clientv3.WithProgressNotify())
+			switch reason {
+			case "large writes":
+				fill(ctx, t, client, "large", 4, noise(1, 1<<20))
+			case "a restart":
+				fill(ctx, t, c.client(1), "later", 4, noise(1, 1))
+				check(t, c.processes[1].Signal(syscall.SIGTERM))
+				<-c.processes[1].ended
+				c.start(1)
+				must(c.client(1).Put(ctx, "later", ""))(t)
+				// Members report to each other once a second.
+				time.Sleep(3 * time.Second)
+			}
+			c.loseQuorum()
+			c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 4 })
+			c.start(1)
+			putTwiceAndCompact(ctx, t, client)
+			must(client.Put(ctx, "quiet", ""))(t)
+			check(t, receive(stays, 1))
+			check(t, receive(moves, 1))
+		})
+	}
 }

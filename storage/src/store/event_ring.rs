@@ -17,6 +17,9 @@ pub struct EventRing {
 struct Inner {
     batches: VecDeque<Arc<EventBatch>>,
     bytes: usize,
+    began_at: Option<u64>,
+    /// The cached result of [`EventRing::oldest_lasting`], which all watch streams of a member ask for together.
+    oldest_lasting: Option<u64>,
 }
 
 /// The result of [`EventRing::read_from`].
@@ -36,6 +39,8 @@ impl EventRing {
             inner: Mutex::new(Inner {
                 batches: VecDeque::new(),
                 bytes: 0,
+                began_at: None,
+                oldest_lasting: None,
             }),
             bytes_max,
         }
@@ -51,6 +56,8 @@ impl EventRing {
                 "events out of order in the ring"
             );
         }
+        inner.began_at.get_or_insert(batch.revision);
+        inner.oldest_lasting = None;
         inner.bytes += batch_bytes(&batch);
         inner.batches.push_back(batch);
         while inner.bytes > self.bytes_max && inner.batches.len() > 1 {
@@ -67,6 +74,7 @@ impl EventRing {
         let mut inner = self.inner.lock();
         inner.batches.clear();
         inner.bytes = 0;
+        (inner.began_at, inner.oldest_lasting) = (None, None);
     }
 
     /// Returns the oldest revision that the ring holds; `None` if it is empty.
@@ -75,12 +83,23 @@ impl EventRing {
     }
 
     /// Returns the oldest revision that the ring will still hold after it has taken in half of its capacity; `None` if it is empty.
-    /// This is an estimate, which assumes that all revisions have the same size.
+    /// The newest revision counts as such whatever its size.
     pub fn oldest_lasting(&self) -> Option<u64> {
-        let inner = self.inner.lock();
-        let (newest, count) = (inner.batches.back()?.revision, inner.batches.len());
-        let lasting = (self.bytes_max / 2 / (inner.bytes / count)).clamp(1, count);
-        Some(newest + 1 - lasting as u64)
+        let mut inner = self.inner.lock();
+        if inner.oldest_lasting.is_none() {
+            let (newest, mut bytes) = (inner.batches.back()?, 0);
+            let lasting = inner.batches.iter().rev().take_while(|batch| {
+                bytes += batch_bytes(batch);
+                bytes <= self.bytes_max / 2
+            });
+            inner.oldest_lasting = Some(lasting.last().unwrap_or(newest).revision);
+        }
+        inner.oldest_lasting
+    }
+
+    /// Returns the first revision that was pushed since the ring was created or cleared; `None` if it is empty.
+    pub fn began_at(&self) -> Option<u64> {
+        self.inner.lock().began_at
     }
 
     /// Returns the events of `revision`, if the ring holds them.

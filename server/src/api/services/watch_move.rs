@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_raft::node::{Inability, InabilityCause, Node};
+use kelson_raft::node::{Inability, InabilityCause, Node, PeerStatus};
 use tokio::time::Instant;
 
 use super::ServiceContext;
@@ -66,17 +66,12 @@ pub(super) async fn time_to_move(
             (requires_leader || !node.is_replica()).then(|| earliest.max(state.since + delay))
         })
         .await;
-        let reader = context.reader();
-        let recent_from = reader
-            .event_ring()
-            .oldest_lasting()
-            .unwrap_or(reader.revision() + 1);
-        let Some(watchers) = stream.resumption(recent_from).await else {
+        let Some(watchers) = stream.resumption(recent_from(node)).await else {
             continue;
         };
         let is_compacted = watchers
             .oldest_revision
-            .is_some_and(|oldest| Some(oldest) < reader.compacted());
+            .is_some_and(|oldest| Some(oldest) < node.reader().compacted());
         let would_be_refused_here = requires_leader && node.status().leader == 0;
         // The clients of a replica have chosen it for its place, and expect to sit out a partition there.
         if node.is_replica() || would_be_refused_here || is_compacted || watchers.replays_event {
@@ -91,7 +86,7 @@ pub(super) async fn time_to_move(
         });
         let has_no_other_member = comes_back && !watchers.is_ahead;
         // A stream that requires a leader has asked for an error rather than silence.
-        let could_meet_compaction = watchers.needs_old_events && !requires_leader;
+        let could_meet_compaction = watchers.needs_database && !requires_leader;
         if watchers.awaits_history || could_meet_compaction || has_no_other_member {
             continue;
         }
@@ -116,9 +111,7 @@ pub(super) fn moved_starts(
     if peer.is_some_and(|peer| peer.returns().expects_stream(Instant::now())) {
         return Some(1..=next);
     }
-    let voters = node.members().into_iter().filter(|member| !member.is_learner);
-    let compacted = voters
-        .filter_map(|voter| node.peer_status(voter.id))
+    let compacted = voter_statuses(node)
         .filter(|status| status.is_unable || status.at.elapsed() > NOTICED_WITHIN)
         .filter_map(|status| status.compacted)
         .min()?;
@@ -129,6 +122,21 @@ pub(super) fn moved_starts(
         compacted.max(1)
     };
     Some(first..=next)
+}
+
+/// Returns the revision from which every voter can serve a moved watcher out of its event ring. It is `u64::MAX` beside a release that
+/// cannot do so at all.
+fn recent_from(node: &Node) -> u64 {
+    let lasting = node.reader().event_ring().oldest_lasting();
+    voter_statuses(node)
+        .map(|status| status.ring_began_at.unwrap_or(u64::MAX))
+        .fold(lasting.unwrap_or_else(|| node.reader().revision() + 1), u64::max)
+}
+
+/// Returns the newest reports of the other voters.
+fn voter_statuses(node: &Node) -> impl Iterator<Item = PeerStatus> {
+    let voters = node.members().into_iter().filter(|member| !member.is_learner);
+    voters.filter_map(|voter| node.peer_status(voter.id))
 }
 
 /// Whether `state` ends a stream that requires a leader and cannot move. With the other causes, the member may only be catching up.
