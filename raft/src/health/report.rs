@@ -33,6 +33,9 @@ pub(crate) struct ServingReport {
     pub(crate) compacted: u64,
     #[prost(uint64, tag = "3")]
     pub(crate) ring_began_at: u64,
+    /// The oldest revision at which such a watcher would resume; `None` if the sender turns none away.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) resumes_from: Option<u64>,
 }
 
 /// The health of the sender. Times are in microseconds; [`DiskState`] explains them.

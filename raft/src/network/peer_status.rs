@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kelson_proto::peer;
 use kelson_storage::store::StoreReader;
@@ -13,6 +14,13 @@ use crate::health::ServingReport;
 
 /// Most characters that are kept of a peer's version.
 const RELEASE_CHARS_MAX: usize = 64;
+
+/// Time after its last report for which a peer's watchers are expected. A member that is cut off sends them away within seconds, and
+/// one that is down should not cost its peers memory for long.
+const PEERS_WATCHERS_EXPECTED: Duration = Duration::from_secs(60);
+
+/// Time after its recovery for which this member expects the watchers that it has sent away. A client with one endpoint comes back.
+const OWN_WATCHERS_EXPECTED: Duration = Duration::from_secs(5);
 
 /// What a peer has reported in its newest exchange with this member. They exchange once a second.
 #[derive(Clone, Debug)]
@@ -32,13 +40,24 @@ pub struct PeerStatus {
     pub compacted: Option<u64>,
     /// The first revision of the peer's event ring since its last start or snapshot. It is `None` for a release before 0.7.0.
     pub ring_began_at: Option<u64>,
+    /// See [`ServingReport::resumes_from`].
+    resumes_from: Option<u64>,
+}
+
+/// The newest period in which this member was unable to serve.
+#[derive(Clone, Copy)]
+struct Outage {
+    /// [`ServingReport::resumes_from`] at its beginning.
+    resumes_from: Option<u64>,
+    ended: Option<Instant>,
 }
 
 /// The newest status of each peer.
 pub(crate) struct PeerStatuses {
     store: StoreReader,
-    /// Whether this member reports that it is unable to serve.
-    pub(crate) is_unable: AtomicBool,
+    /// Whether this member sends watchers away while it is unable to serve.
+    pub(crate) moves_watchers: AtomicBool,
+    outage: Mutex<Option<Outage>>,
     peers: Mutex<BTreeMap<u64, PeerStatus>>,
 }
 
@@ -47,7 +66,8 @@ impl PeerStatuses {
     pub(crate) fn new(store: StoreReader) -> Self {
         Self {
             store,
-            is_unable: AtomicBool::new(false),
+            moves_watchers: AtomicBool::new(false),
+            outage: Mutex::default(),
             peers: Mutex::default(),
         }
     }
@@ -67,8 +87,10 @@ impl PeerStatuses {
 
     /// Returns the part of this member's status that [`Self::describe`] has no fields for.
     pub(crate) fn serving(&self) -> ServingReport {
+        let outage = *self.outage.lock();
         ServingReport {
-            is_unable: self.is_unable.load(Ordering::Relaxed),
+            is_unable: outage.is_some_and(|outage| outage.ended.is_none()),
+            resumes_from: self.resumes_from(),
             compacted: self.store.compacted().unwrap_or(0),
             ring_began_at: self
                 .store
@@ -76,6 +98,44 @@ impl PeerStatuses {
                 .began_at()
                 .unwrap_or_else(|| self.store.revision() + 1),
         }
+    }
+
+    fn resumes_from(&self) -> Option<u64> {
+        self.moves_watchers.load(Ordering::Relaxed).then(|| {
+            let lasting = self.store.event_ring().oldest_lasting();
+            let oldest = lasting.unwrap_or_else(|| self.store.revision() + 1);
+            oldest.max(self.store.compacted().unwrap_or(0))
+        })
+    }
+
+    /// Records that this member has become unable to serve, or has recovered.
+    pub(crate) fn set_unable(&self, is_unable: bool) {
+        if is_unable {
+            let resumes_from = self.resumes_from();
+            *self.outage.lock() = Some(Outage {
+                resumes_from,
+                ended: None,
+            });
+        } else if let Some(outage) = &mut *self.outage.lock() {
+            outage.ended = Some(Instant::now());
+        }
+        self.expect_watchers();
+    }
+
+    /// Tells the store which events a compaction must save for the watchers that members may send here.
+    fn expect_watchers(&self) {
+        let outage = *self.outage.lock();
+        let peers = self.peers.lock();
+        // A member without peers can miss no compaction.
+        let own = outage.filter(|outage| {
+            !peers.is_empty() && outage.ended.is_none_or(|at| at.elapsed() < OWN_WATCHERS_EXPECTED)
+        });
+        let recent = peers
+            .values()
+            .filter(|peer| peer.at.elapsed() < PEERS_WATCHERS_EXPECTED);
+        let revisions = recent.filter_map(|peer| peer.resumes_from);
+        self.store
+            .save_events_from(revisions.chain(own.and_then(|own| own.resumes_from)).min());
     }
 
     /// Returns the highest index that any member is known to have applied.
@@ -105,8 +165,10 @@ impl PeerStatuses {
             is_unable: serving.is_some_and(|serving| serving.is_unable),
             compacted: serving.map(|serving| serving.compacted),
             ring_began_at: serving.map(|serving| serving.ring_began_at),
+            resumes_from: serving.and_then(|serving| serving.resumes_from),
         };
         self.peers.lock().insert(peer, status);
+        self.expect_watchers();
     }
 
     /// Returns the newest status of `peer`.
@@ -117,5 +179,6 @@ impl PeerStatuses {
     /// Discards the status of a peer that was removed, or whose release reports none.
     pub(crate) fn discard(&self, peer: u64) {
         self.peers.lock().remove(&peer);
+        self.expect_watchers();
     }
 }

@@ -381,9 +381,16 @@ impl Node {
     /// Sets what the peers see of this member in [`PeerStatus::is_unable`].
     pub fn report_inability(&self, is_unable: bool) {
         let statuses = &self.inner.changes.local.context.directory.statuses;
+        statuses.set_unable(is_unable);
+    }
+
+    /// Tells the peers whether this member sends watchers to them while it is unable to serve. They then save the events of a compaction
+    /// that this member misses.
+    pub fn report_client_failover(&self, is_enabled: bool) {
+        let statuses = &self.inner.changes.local.context.directory.statuses;
         statuses
-            .is_unable
-            .store(is_unable, std::sync::atomic::Ordering::Relaxed);
+            .moves_watchers
+            .store(is_enabled, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Returns a receiver of `(leader, term)` that wakes when either changes.

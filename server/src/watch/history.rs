@@ -50,7 +50,7 @@ pub(crate) struct Turn {
     pub(crate) interest: Interest,
     /// The first revision that the watcher still needs.
     pub(crate) position: u64,
-    /// Whether a member may have sent the watcher away. It then gets compacted events that the event ring still holds, unless it
+    /// Whether a member may have sent the watcher away. It then gets compacted events that are still in memory, unless it
     /// needs previous pairs.
     pub(crate) has_moved: bool,
 }
@@ -165,7 +165,7 @@ impl HistoryReader {
                 Err(ReadError::Fault(fault)) => return Err(fault),
                 // The store rejects history for no other reason.
                 Err(ReadError::Rejected(_)) if turn.has_moved && !turn.interest.prev_kv => {
-                    return serve_from_ring(turn, source, work_bytes);
+                    return serve_from_memory(turn, source, work_bytes);
                 }
                 Err(ReadError::Rejected(_)) => return Ok(Outcome::Compacted(source.compacted())),
             },
@@ -203,13 +203,17 @@ impl HistoryReader {
     }
 }
 
-/// Serves a turn whose position has been compacted from the event ring, if that still holds it. Adds the cost to `work_bytes`.
-fn serve_from_ring(turn: &Turn, source: &impl Source, work_bytes: &mut usize) -> Result<Outcome, Fault> {
+/// Serves a turn whose position has been compacted from the event ring or the saved events. Adds the cost to `work_bytes`.
+fn serve_from_memory(turn: &Turn, source: &impl Source, work_bytes: &mut usize) -> Result<Outcome, Fault> {
     let Interest { range, filters, .. } = &turn.interest;
     let present = source.present().revision;
     // Revision 1 is that of an empty store, and has no events.
     let mut next = turn.position.max(2);
-    let RingRead::Batches(batches) = source.ring(next, present) else {
+    let batches = match source.ring(next, present) {
+        RingRead::Batches(batches) => Some(batches),
+        RingRead::Behind => source.saved(next)?,
+    };
+    let Some(batches) = batches else {
         return Ok(Outcome::Compacted(source.compacted()));
     };
     let (mut events, mut bytes) = (Vec::new(), 0);

@@ -8,6 +8,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::mvcc::range::Span;
 use kelson_storage::revision::Revision;
 use kelson_storage::store::event_ring::RingRead;
+use kelson_storage::store::outcome::EventBatch;
 use kelson_storage::store::{ReadError, SpanHistory, StoreReader};
 
 use super::encode::Past;
@@ -30,6 +31,10 @@ pub(crate) trait Source: Past + Send + Sync + 'static {
     fn ring(&self, from: u64, present: u64) -> RingRead;
     /// Reads about `bytes` of the past events of `span`, from revision `from` on. It may block on the disk.
     fn history(&self, span: Span<'_>, from: u64, bytes: usize) -> Result<SpanHistory, ReadError>;
+    /// Returns the next events from the compacted revision `from` on, if the store has saved them. It may block on the disk.
+    fn saved(&self, _from: u64) -> Result<Option<Vec<Arc<EventBatch>>>, Fault> {
+        Ok(None)
+    }
     /// Brings the records of `revisions` into the page cache. It may block on the disk.
     fn prefetch(&self, _revisions: &[Revision]) -> Result<(), Fault> {
         Ok(())
@@ -72,6 +77,10 @@ impl Source for StoreSource {
 
     fn history(&self, span: Span<'_>, from: u64, bytes: usize) -> Result<SpanHistory, ReadError> {
         self.reader.history_of(span, from, bytes)
+    }
+
+    fn saved(&self, from: u64) -> Result<Option<Vec<Arc<EventBatch>>>, Fault> {
+        self.reader.saved_events(from)
     }
 
     fn prefetch(&self, revisions: &[Revision]) -> Result<(), Fault> {

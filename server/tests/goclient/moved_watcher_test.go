@@ -46,6 +46,11 @@ func putTwiceAndCompact(ctx context.Context, t *testing.T, client *clientv3.Clie
 	return first
 }
 
+func overflowEventRing(ctx context.Context, t *testing.T, client *clientv3.Client) {
+	t.Helper()
+	fill(ctx, t, client, "large", 8, noise(1, 1<<20))
+}
+
 func expectCompacted(ctx context.Context, t *testing.T, client *clientv3.Client, revision int64, options ...clientv3.OpOption) {
 	t.Helper()
 	response := <-clientv3.NewWatcher(client).Watch(ctx, "busy", append(options, clientv3.WithRev(revision))...)
@@ -63,6 +68,7 @@ func TestMovedWatcherResumesBehindACompactionOnTheSameMember(t *testing.T) {
 	c.start(1)
 	c.start(2)
 	putTwiceAndCompact(ctx, t, client)
+	overflowEventRing(ctx, t, client)
 	resume()
 	check(t, receive(busy, 2))
 	must(client.Put(ctx, "quiet", ""))(t)
@@ -80,6 +86,7 @@ func TestMovedWatcherResumesBehindACompactionOnAnotherMember(t *testing.T) {
 	quiet, busy := must(watch(ctx, client, "quiet"))(t), must(watch(ctx, client, "busy"))(t)
 	stall()
 	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count >= 1 })
+	overflowEventRing(ctx, t, other)
 	missed := putTwiceAndCompact(ctx, t, other)
 	resume()
 	check(t, receive(busy, 2))

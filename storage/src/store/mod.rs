@@ -95,6 +95,7 @@ use apply::Effect;
 use apply::guard::Applying;
 use event_ring::EventRing;
 pub use hash::content::ContentDigest;
+use history::saved::{self, SavedEvents};
 use index_update::IndexUpdate;
 use outcome::{EventBatch, Outcome};
 use pins::Pins;
@@ -225,6 +226,7 @@ struct Shared {
     /// Revisions that long reads still need.
     pins: Arc<Pins>,
     event_ring: Arc<EventRing>,
+    saved: SavedEvents,
     feed: Feed,
     /// Ranges read by clients.
     ranges: AtomicU64,
@@ -275,6 +277,7 @@ impl Store {
                 feed: Feed::default(),
                 projected_size: ProjectedSize::of(&state),
                 tables: RwLock::new(Arc::clone(&state.tables)),
+                saved: SavedEvents::new(state.compacted, options.cache.event_ring),
                 state: StateLock::new(state),
                 pins: Arc::default(),
                 event_ring: Arc::new(EventRing::new(options.cache.event_ring)),
@@ -305,6 +308,8 @@ impl Store {
         let overlay_bytes = self.options.cache.overlay;
         let (state, _) = recovery::recover(Arc::new(tables), Ok(None), update, overlay_bytes, generation)?;
         let old = {
+            let mut saved = self.shared.saved.events.lock();
+            *saved = saved::Events::new(state.compacted);
             let mut current = self.shared.state.lock();
             assert!(
                 state.applied >= current.applied,

@@ -80,6 +80,7 @@ impl Checkpointer {
         }
         let must_begin = self.compaction.is_none() && self.passed < scheduled;
         if must_begin && let Some(target) = scheduled {
+            self.shared.save_compacted_events()?;
             compactions::remember(&self.shared, &captured.tables, target)?;
             self.compaction = Some(Compaction::new(self.passed, target));
         }

@@ -4,6 +4,7 @@
 //! if most of them belong to the span. `walk` goes through the index, so its time depends only on the span's keys and
 //! changes. [`StoreReader::history_of`] chooses between them, as a query planner does.
 
+pub(super) mod saved;
 mod scan;
 #[cfg(test)]
 mod tests;

@@ -86,7 +86,7 @@ impl StoreReader {
 }
 
 /// Drops the rows at the compact revision that are superseded within that same revision.
-fn forget_replaced(rows: &mut Vec<(Revision, Arc<Row>)>, compacted: u64) {
+pub(super) fn forget_replaced(rows: &mut Vec<(Revision, Arc<Row>)>, compacted: u64) {
     let at_it = rows.iter().take_while(|(revision, _)| revision.main == compacted);
     let replaced: HashSet<_> = at_it.filter_map(|(_, row)| row.previous).collect();
     rows.retain(|(revision, _)| !replaced.contains(revision) || revision.main != compacted);

@@ -186,3 +186,84 @@ fn a_walk_is_chosen_only_where_it_saves_work() {
         assert_eq!(steps.is_some(), walks, "{name}");
     }
 }
+
+/// Overwrites one key `count` times with 100 kB, and returns the revision of the last put.
+fn overwrite(fixture: &mut Fixture, count: usize) -> u64 {
+    for _ in 0..count {
+        fixture.run(Command::Put(put("a", 100_000))).unwrap();
+    }
+    fixture.checkpointer.step(false).unwrap();
+    fixture.store.reader().revision()
+}
+
+fn compact(fixture: &mut Fixture, revision: u64) {
+    let revision = revision.cast_signed();
+    fixture.run(Command::Compact { revision }).unwrap();
+}
+
+fn delete_compacted_rows(fixture: &mut Fixture) {
+    while fixture.checkpointer.step(true).unwrap().compaction_pending {}
+}
+
+fn saved_revisions(reader: &StoreReader, from: u64) -> Option<Vec<u64>> {
+    let batches = reader.saved_events(from).unwrap()?;
+    let events = batches.iter().flat_map(|batch| &batch.events);
+    Some(events.map(|event| event.revision.main).collect())
+}
+
+#[test]
+fn saved_events_outlast_compactions_and_the_ring_until_they_are_not_wanted() {
+    let mut fixture = Fixture::new();
+    let reader = fixture.store.reader();
+    reader.save_events_from(Some(5));
+    let first = overwrite(&mut fixture, 30);
+    compact(&mut fixture, first);
+    delete_compacted_rows(&mut fixture);
+    assert!(reader.compaction_finished(first));
+    assert_eq!(saved_revisions(&reader, 4), None);
+    assert_eq!(saved_revisions(&reader, 5), Some((5..=first).collect()));
+
+    let second = overwrite(&mut fixture, 40) - 20;
+    compact(&mut fixture, second);
+    assert_eq!(saved_revisions(&reader, 5), Some((5..=second).collect()));
+    delete_compacted_rows(&mut fixture);
+    reader.save_events_from(Some(7));
+    assert_eq!(saved_revisions(&reader, 6), None);
+    assert_eq!(saved_revisions(&reader, 7), Some((7..=second).collect()));
+    reader.save_events_from(Some(second));
+    assert_eq!(saved_revisions(&reader, second), None);
+}
+
+#[test]
+fn events_beyond_the_size_limit_are_not_saved_and_leave_no_gap() {
+    let mut fixture = Fixture::new();
+    let reader = fixture.store.reader();
+    reader.save_events_from(Some(2));
+    let [_, too_large, last] = [70, 70, 20].map(|count| {
+        let revision = overwrite(&mut fixture, count);
+        compact(&mut fixture, revision);
+        delete_compacted_rows(&mut fixture);
+        revision
+    });
+    assert!((2..too_large).all(|from| saved_revisions(&reader, from).is_none()));
+    assert_eq!(
+        saved_revisions(&reader, too_large),
+        Some((too_large..=last).collect())
+    );
+}
+
+#[test]
+fn rows_that_outlived_a_compaction_before_a_restart_are_not_taken_for_history() {
+    let mut fixture = Fixture::new();
+    fixture.run(Command::Put(put("lasting", 1))).unwrap();
+    let first = overwrite(&mut fixture, 5);
+    compact(&mut fixture, first);
+    delete_compacted_rows(&mut fixture);
+    let mut fixture = fixture.reopen();
+    let reader = fixture.store.reader();
+    reader.save_events_from(Some(2));
+    let second = overwrite(&mut fixture, 5);
+    compact(&mut fixture, second);
+    assert_eq!(saved_revisions(&reader, 2), None);
+    assert_eq!(saved_revisions(&reader, first), Some((first..=second).collect()));
+}
