@@ -3,8 +3,9 @@
 
 Two copies of the program in go_application/ run at once. One has all endpoints, and the other has only the last member, which is never the
 sick one. While a minority is sick, no request of either may fail that starts more than 2 s after the sick member has stopped serving, no
-watch may be silent for more than 6 s, and no lease may be lost. While all members are in trouble, Kelson must do about as well as each
-control. No write may ever happen twice, and no event may be missed or repeated.
+watch that requires a leader may be silent for more than 6 s, and no lease may be lost. With --client-failover-all-watches, that
+limit is for every watch. While all members are in trouble, Kelson must do about as well as each control.
+No write may ever happen twice, and no event may be missed or repeated.
 
 It needs root, Go, ip, unshare and openssl. The logs of a failure are kept.
 """
@@ -12,6 +13,7 @@ It needs root, Go, ip, unshare and openssl. The logs of a failure are kept.
 import argparse
 import http.client
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -55,6 +57,7 @@ class Scenario:
     environment: Environment
     has_password: bool = False
     client_version: str = "3.7"
+    moves_all_watches: bool = False
     # The time in which requests may fail, after the sick member has stopped serving.
     failing_seconds: float = FAILING_SECONDS
 
@@ -69,6 +72,8 @@ class Experience:
     failed_late: int
     slow: int
     silence_seconds: float
+    # Among the watches that require a leader.
+    leader_silence_seconds: float
     lost_leases: int
     repeated_writes: int
     wrong_events: int
@@ -76,7 +81,8 @@ class Experience:
     def __str__(self) -> str:
         return (
             f"{self.failed} of {self.requests} failed ({self.failed_late} late), {self.slow} above {SLOW_SECONDS} s, "
-            f"watch silent {self.silence_seconds:.1f} s, {self.lost_leases} leases lost, {self.repeated_writes} writes repeated"
+            f"watch silent {self.silence_seconds:.1f} s ({self.leader_silence_seconds:.1f} s if it requires a leader), "
+            f"{self.lost_leases} leases lost, {self.repeated_writes} writes repeated"
         )
 
 
@@ -102,6 +108,7 @@ def scenarios() -> list[Scenario]:
         Scenario("all disks hang for 10 s", Step("stall-disk", everyone, 10), None, three),
         Scenario("all disks are slow", Step("restore-links", (), 15), None, Environment(fsync_ms=600, slow=everyone)),
         Scenario("the leader dies, at round trips of 300 ms", Step("kill", (0,), 15), None, Environment(round_trip_ms=300)),
+        *(replace(one, name=f"{one.name}, all watches move", moves_all_watches=True) for one in sick),
     ]
 
 
@@ -152,6 +159,7 @@ def summarize(report: Json, stopped_serving: float, failing_seconds: float) -> E
         failed_late=sum(request["start"] > stopped_serving + failing_seconds for request in failed),
         slow=sum(request["seconds"] > SLOW_SECONDS for request in report["requests"]),
         silence_seconds=report["silence_seconds"],
+        leader_silence_seconds=report["leader_silence_seconds"],
         lost_leases=report["lost_leases"],
         repeated_writes=report["repeated_writes"],
         wrong_events=report["wrong_events"],
@@ -161,6 +169,9 @@ def summarize(report: Json, stopped_serving: float, failing_seconds: float) -> E
 def run(trial: tuple[Path, Path, Scenario]) -> list[Json]:
     """Takes the server, the application and the scenario. Returns the fields of an `Experience` for each of `ENDPOINTS`."""
     binary, program, scenario = trial
+    if scenario.moves_all_watches:
+        # A control ignores this variable, whereas it would refuse the flag.
+        os.environ["ETCD_CLIENT_FAILOVER_ALL_WATCHES"] = "true"
     tls_port = TLS_PORT if scenario.environment.has_tls else None
     cluster = Cluster(binary, scenario.environment, may_stall=scenario.fault.action == "stall-disk", client_tls_port=tls_port)
     cluster.prepare()
@@ -194,9 +205,10 @@ def run(trial: tuple[Path, Path, Scenario]) -> list[Json]:
 def failures(scenario: Scenario, kelson: Experience, controls: list[Experience]) -> list[str]:
     checks = [(kelson.repeated_writes > 0, "a write happened twice"), (kelson.wrong_events > 0, "an event was missed or repeated")]
     if scenario.sick is not None:
+        silence = kelson.silence_seconds if scenario.moves_all_watches else kelson.leader_silence_seconds
         checks += [
             (kelson.failed_late > 0, "requests kept failing"),
-            (kelson.silence_seconds > SILENCE_SECONDS, "a watch was silent for too long"),
+            (silence > SILENCE_SECONDS, "a watch was silent for too long"),
             (kelson.lost_leases > 0, "a lease was lost"),
         ]
     else:

@@ -47,6 +47,8 @@ type report struct {
 	Requests []request `json:"requests"`
 	// SilenceSeconds is the longest time for which any watcher lacked the event of an acknowledged write.
 	SilenceSeconds float64 `json:"silence_seconds"`
+	// LeaderSilenceSeconds is the same for the watchers that require a leader.
+	LeaderSilenceSeconds float64 `json:"leader_silence_seconds"`
 	// WrongEvents counts the events that a watcher missed or got twice.
 	WrongEvents    int `json:"wrong_events"`
 	LostLeases     int `json:"lost_leases"`
@@ -167,8 +169,8 @@ func (a *application) get(ctx context.Context, _ int) error {
 // watch follows the keys from a revision on. Every other watcher requires a leader, as those of kube-apiserver do, and starts again when
 // it has none. The rest must never end.
 func (a *application) watch(number int, revision int64) {
-	ctx, requiresLeader := context.Background(), number%2 == 0
-	if requiresLeader {
+	ctx := context.Background()
+	if requiresLeader(number) {
 		ctx = clientv3.WithRequireLeader(ctx)
 	}
 	for {
@@ -185,7 +187,7 @@ func (a *application) watch(number int, revision int64) {
 			a.mutex.Unlock()
 		}
 		_ = watcher.Close()
-		if !requiresLeader {
+		if !requiresLeader(number) {
 			return
 		}
 		time.Sleep(requestEvery)
@@ -216,28 +218,37 @@ func (a *application) audit() {
 			a.report.RepeatedWrites++
 		}
 	}
-	missing, silence := a.lateness()
-	for ; missing > 0 && ctx.Err() == nil; missing, silence = a.lateness() {
+	missing, silence, leaderSilence := a.lateness()
+	for ; missing > 0 && ctx.Err() == nil; missing, silence, leaderSilence = a.lateness() {
 		time.Sleep(requestEvery)
 	}
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
 	a.report.WrongEvents += missing
 	a.report.SilenceSeconds = silence.Seconds()
+	a.report.LeaderSilenceSeconds = leaderSilence.Seconds()
 }
 
-// lateness returns the number of events that the watchers still lack, and the longest delay of any other.
-func (a *application) lateness() (missing int, longest time.Duration) {
+// lateness returns the number of events that the watchers still lack, and the longest delay of any other: among all watchers, and
+// among those that require a leader.
+func (a *application) lateness() (missing int, longest, longestWithLeader time.Duration) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
-	for _, seen := range a.seen {
+	for number, seen := range a.seen {
 		for key, acknowledged := range a.acknowledged {
 			if at, ok := seen[key]; ok {
 				longest = max(longest, at.Sub(acknowledged))
+				if requiresLeader(number) {
+					longestWithLeader = max(longestWithLeader, at.Sub(acknowledged))
+				}
 			} else {
 				missing++
 			}
 		}
 	}
-	return missing, longest
+	return missing, longest, longestWithLeader
+}
+
+func requiresLeader(watcher int) bool {
+	return watcher%2 == 0
 }

@@ -55,6 +55,8 @@ pub(crate) struct LaterSettings {
     pub(crate) is_fairness_off: bool,
     /// `--client-failover=false`.
     pub(crate) is_failover_off: bool,
+    /// `--client-failover-all-watches`, unless `--client-failover` is off.
+    pub(crate) moves_all_watches: bool,
     pub(crate) discovery: Option<Discovery>,
     pub(crate) self_add: Option<SelfAdd>,
     /// `--restored`.
@@ -95,6 +97,7 @@ impl LaterSettings {
             archive: ArchiveSettings::of(values)?,
             is_fairness_off: !values.bool("fairness"),
             is_failover_off: !values.bool("client-failover"),
+            moves_all_watches: values.bool("client-failover") && values.bool("client-failover-all-watches"),
             discovery: Discovery::of(values, config, notes)?,
             self_add: SelfAdd::of(values, config)?,
             traces: TraceSettings::of(values, &config.name, notes)?,

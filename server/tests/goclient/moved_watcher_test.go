@@ -15,6 +15,11 @@ import (
 
 // A watcher that member 0 sends away must get all that it would have got on its old stream.
 
+func startClusterThatMovesAllWatches(t *testing.T) *cluster {
+	t.Helper()
+	return startClusterWith(t, setup{flags: []string{"--client-failover-all-watches"}})
+}
+
 // clientThatResumesAt returns a client that opens its first stream on member 0. It opens later streams on the given member, once resume is called.
 func (c *cluster) clientThatResumesAt(ctx context.Context, member int) (client *clientv3.Client, resume func()) {
 	var streams atomic.Int32
@@ -60,7 +65,7 @@ func expectCompacted(ctx context.Context, t *testing.T, client *clientv3.Client,
 }
 
 func TestMovedWatcherResumesBehindACompactionOnTheSameMember(t *testing.T) {
-	c, ctx := startCluster(t), within(t)
+	c, ctx := startClusterThatMovesAllWatches(t), within(t)
 	client, resume := c.clientThatResumesAt(ctx, 0)
 	quiet, busy := must(watch(ctx, client, "quiet"))(t), must(watch(ctx, client, "busy"))(t)
 	c.loseQuorum()
@@ -76,7 +81,7 @@ func TestMovedWatcherResumesBehindACompactionOnTheSameMember(t *testing.T) {
 }
 
 func TestMovedWatcherResumesBehindACompactionOnAnotherMember(t *testing.T) {
-	c, ctx := startCluster(t), within(t)
+	c, ctx := startClusterThatMovesAllWatches(t), within(t)
 	other := c.client(1)
 	early := putTwiceAndCompact(ctx, t, other)
 	expectCompacted(ctx, t, other, early)
@@ -100,7 +105,7 @@ func TestMovedWatcherResumesBehindACompactionOnAnotherMember(t *testing.T) {
 
 // To its peers, a frozen member looks like one that is cut off.
 func TestMovedWatcherOfASilentMemberGetsProgressWithoutAFurtherWrite(t *testing.T) {
-	c, ctx := startCluster(t), within(t)
+	c, ctx := startClusterThatMovesAllWatches(t), within(t)
 	client := c.client(1)
 	revision := must(client.Put(ctx, "key", ""))(t).Header.Revision
 	getsProgress := func() bool {
@@ -128,7 +133,7 @@ func TestMovedWatcherOfASilentMemberGetsProgressWithoutAFurtherWrite(t *testing.
 func TestWatcherStaysIfNoEventRingCouldServeIt(t *testing.T) {
 	for _, reason := range []string{"large writes", "a restart", "previous pairs"} {
 		t.Run(reason, func(t *testing.T) {
-			c, ctx := startCluster(t), within(t)
+			c, ctx := startClusterThatMovesAllWatches(t), within(t)
 			// This client never resumes, so it gets an event only if its stream stays.
 			client, _ := c.clientThatResumesAt(ctx, 0)
 			for range 100 {
@@ -161,4 +166,21 @@ func TestWatcherStaysIfNoEventRingCouldServeIt(t *testing.T) {
 			check(t, receive(moves, 1))
 		})
 	}
+}
+
+// A stream that stays depends neither on what the peers remember nor on how soon its client would resume.
+func TestWatcherThatRequiresNoLeaderStaysByDefault(t *testing.T) {
+	c, ctx := startCluster(t), within(t)
+	// This client never resumes, so it gets an event only if its stream stays.
+	client, _ := c.clientThatResumesAt(ctx, 0)
+	stays := must(watch(ctx, client, "quiet"))(t)
+	ends := c.client(0).Watch(clientv3.WithRequireLeader(ctx), "quiet")
+	c.loseQuorum()
+	if response := <-ends; !errors.Is(response.Err(), rpctypes.ErrNoLeader) {
+		t.Errorf("a watch that requires a leader: %v", response.Err())
+	}
+	c.start(1)
+	expectCompacted(ctx, t, c.client(0), putTwiceAndCompact(ctx, t, client))
+	must(client.Put(ctx, "quiet", ""))(t)
+	check(t, receive(stays, 1))
 }

@@ -293,8 +293,10 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
             let library = Library::of(&call.headers);
             let (moves, needs) = match failover::applies_to(&call.context, library) {
                 true if precheck::needs_leader(&call.headers) => (Moves::IfLeaderIsKnown, Needs::KnownLeader),
-                true => (Moves::IfUnable, Needs::KnownLeader),
-                false => (Moves::Never, Needs::Log),
+                true if call.context.shared.failover.moves_all_watches() => {
+                    (Moves::IfUnable, Needs::KnownLeader)
+                }
+                _ => (Moves::Never, Needs::Log),
             };
             let responses = watch::watch_of(library, moves, call.context.clone(), call.messages.decoded());
             let responses = precheck::guard_stream(&call.context, &call.headers, needs, responses);

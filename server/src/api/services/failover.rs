@@ -33,10 +33,11 @@ const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 /// The pause between two reports of a peer; see [`kelson_raft::node::PeerStatus`].
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The setting and the counter of `--client-failover`.
+/// The settings and the counter of `--client-failover`.
 #[derive(Default)]
 pub(crate) struct Failover {
     is_off: AtomicBool,
+    moves_all_watches: AtomicBool,
     turned_away: AtomicU64,
 }
 
@@ -49,6 +50,17 @@ impl Failover {
     /// Returns the value of `--client-failover`.
     pub(crate) fn is_enabled(&self) -> bool {
         !self.is_off.load(Ordering::Relaxed)
+    }
+
+    /// Sets `--client-failover-all-watches`. Call it before the first request.
+    pub(crate) fn set_moves_all_watches(&self, is_enabled: bool) {
+        self.moves_all_watches.store(is_enabled, Ordering::Relaxed);
+    }
+
+    /// Whether watch streams that require no leader are sent away too. By default they stay, because an open stream outlasts compactions
+    /// that would cancel a resumed watcher.
+    pub(crate) fn moves_all_watches(&self) -> bool {
+        self.moves_all_watches.load(Ordering::Relaxed)
     }
 
     /// Returns the number of calls and streams that were turned away since startup.

@@ -31,7 +31,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// When a stream is ended so that its client resumes its watchers on another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moves {
-    /// The client would not resume them.
+    /// The client would not resume them, or the stream requires no leader and `--client-failover-all-watches` is off.
     Never,
     /// Whenever this member is unable to serve.
     IfUnable,

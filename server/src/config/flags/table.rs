@@ -90,6 +90,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             "Share writes, long reads and response memory fairly among clients under overload. Kelson only."),
         flag("client-failover", Bool, "true", Served,
             "While this member is unable to serve, send etcd's Go client to its other endpoints. Kelson only."),
+        flag("client-failover-all-watches", Bool, "false", Served,
+            "Also send away watches that require no leader; a compaction can then cancel one. Kelson only."),
         flag("compression", Bool, "true", Served,
             "Compress database rows and the commands of this member's clients. Kelson only."),
         flag("encryption-key-file", Text, "", Served,
