@@ -103,7 +103,6 @@ impl Node {
     }
 
     /// The name of [`Node::disks_are_full`] in release 0.6.0.
-    #[doc(hidden)]
     pub fn refuses_large_puts(&self) -> bool {
         self.disks_are_full()
     }

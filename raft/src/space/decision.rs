@@ -175,7 +175,6 @@ pub struct ClusterDecision {
     /// Whether puts must be refused, because the disk of a voter that the quorum needs is full.
     pub disks_are_full: bool,
     /// The same as `disks_are_full`, because the size of a put does not matter.
-    #[doc(hidden)]
     pub refuses_large_puts: bool,
     /// The rate that writes must not exceed, so that the members can act before a disk is full.
     pub write_bytes_per_second: Option<u64>,
