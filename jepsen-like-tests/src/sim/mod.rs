@@ -350,9 +350,13 @@ fn agreement(cluster: &Cluster, state: &mut String) -> Option<Result<(), String>
     }
     let (first, rest) = seen.split_first()?;
     let complete = seen.len() == cluster.members().len();
-    let same_place = rest
-        .iter()
-        .all(|(status, _, _)| status.applied == first.0.applied && status.leader == first.0.leader);
+    // A store can be ahead of its member's status, so the stores' own indexes must be equal too.
+    let stored = first.2.applied().map(|at| at.index);
+    let same_place = rest.iter().all(|(status, _, reader)| {
+        status.applied == first.0.applied
+            && status.leader == first.0.leader
+            && reader.applied().map(|at| at.index) == stored
+    });
     if !complete || !same_place || first.0.leader == 0 || first.0.applied != first.0.committed {
         return None;
     }
