@@ -89,6 +89,14 @@ impl LaterSettings {
             keys: KeySource::of(|name| values.text(name))?,
         };
         let quotas = QuotaSettings::of(values, config, notes)?;
+        let is_failover_off = !values.bool("client-failover");
+        let wants_all_watches = values.bool("client-failover-all-watches");
+        if wants_all_watches && is_failover_off {
+            notes.push(Note::WithoutEffect {
+                setting: "--client-failover-all-watches".to_owned(),
+                reason: "--client-failover is false",
+            });
+        }
         Ok(Self {
             storage,
             quotas,
@@ -96,8 +104,8 @@ impl LaterSettings {
             leader_priority: validate::leader_priority(values)?,
             archive: ArchiveSettings::of(values)?,
             is_fairness_off: !values.bool("fairness"),
-            is_failover_off: !values.bool("client-failover"),
-            moves_all_watches: values.bool("client-failover") && values.bool("client-failover-all-watches"),
+            is_failover_off,
+            moves_all_watches: wants_all_watches && !is_failover_off,
             discovery: Discovery::of(values, config, notes)?,
             self_add: SelfAdd::of(values, config)?,
             traces: TraceSettings::of(values, &config.name, notes)?,

@@ -436,6 +436,15 @@ fn settings_without_effect_are_named_in_the_log() {
 }
 
 #[test]
+fn moving_all_watches_is_logged_as_without_effect_if_failover_is_off() {
+    let line = "--name m --data-dir d --client-failover-all-watches";
+    let notes_of = |line: &str| Settings::load(&words(line), &[], || None).unwrap().1;
+    assert_eq!(notes_of(line), []);
+    let notes = notes_of(&format!("{line} --client-failover=false"));
+    assert_eq!(without_effect(&notes), ["--client-failover-all-watches"]);
+}
+
+#[test]
 fn variables_are_settings_unless_empty_or_unknown() {
     let environment = [
         ("ETCD_NAME", "e"),
