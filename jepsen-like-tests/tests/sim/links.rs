@@ -86,6 +86,67 @@ fn connections_that_fall_silent_once_are_no_fault_of_forwarding() {
     });
 }
 
+/// Runs `work` while `leader` serves linearizable reads, each of which makes it send vote checks.
+async fn beside_reads<T>(cluster: &Script, leader: u64, work: impl Future<Output = T>) -> T {
+    let reads = async {
+        loop {
+            cluster.get(leader).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        done = work => done,
+        never = reads => never,
+    }
+}
+
+#[test]
+fn vote_checks_do_not_hide_a_connection_that_is_stalled_towards_the_leader() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let follower = leader % 3 + 1;
+        cluster.put(follower, "small").await;
+        cluster.drop_large_segments(follower, leader, 1400);
+        let large = value(4 * KIB, 1);
+        // The held segment keeps blocking its connection, whereas a new connection works.
+        let raise_limit = async {
+            sleep(Duration::from_millis(500)).await;
+            cluster.drop_large_segments(follower, leader, usize::MAX);
+        };
+        let began = Instant::now();
+        let work = futures::future::join(cluster.try_put(follower, &large), raise_limit);
+        assert_eq!(beside_reads(cluster, leader, work).await.0, Ok(()));
+        assert!(
+            (3..5).contains(&began.elapsed().as_secs()),
+            "{:?}",
+            began.elapsed()
+        );
+    });
+}
+
+/// Only a vote check can confirm these reads, because the follower's responses to heartbeats wait for its disk.
+#[test]
+fn a_follower_gets_vote_checks_again_as_soon_as_it_responds() {
+    Script::run(async |cluster| {
+        let leader = cluster.leader().await;
+        let (follower, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        cluster.put(follower, "first").await;
+        cluster.slow_down(follower, Duration::from_secs(600));
+        cluster.put(leader, "second").await;
+        cluster.freeze(follower);
+        beside_reads(cluster, leader, sleep(Duration::from_secs(2))).await;
+        cluster.kill(other);
+        let thaw = async {
+            sleep(Duration::from_millis(100)).await;
+            cluster.thaw(follower);
+        };
+        let read = timeout(Duration::from_millis(300), cluster.get(leader));
+        let (read, ()) = futures::future::join(read, thaw).await;
+        assert_eq!(read, Ok(Ok("second".to_owned())));
+    });
+}
+
 #[test]
 fn a_leader_stays_if_the_others_could_not_replace_it() {
     Script::run(async |cluster| {

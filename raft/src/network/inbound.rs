@@ -47,8 +47,13 @@ impl Inbound {
         }
     }
 
+    /// Returns the number of bytes that have arrived, including keepalives and the start of an incomplete frame.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.reader.received_bytes().get()
+    }
+
     async fn acknowledge(&mut self) -> io::Result<()> {
-        let (received, sent) = (self.reader.received_bytes().get(), self.writer.sent_bytes());
+        let (received, sent) = (self.received_bytes(), self.writer.sent_bytes());
         if received > self.counted.0 && sent == self.counted.1 {
             self.writer.put_bytes(Kind::Alive, b"");
             self.writer.flush().await?;

@@ -1,10 +1,12 @@
 //! The leader's end of a forwarding connection: commands, read index requests, calls and vote checks.
 
 use std::io;
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
+use tokio::time::Instant;
 
 use super::PeerService;
 use super::validate::proposals;
@@ -13,6 +15,29 @@ use crate::leader::service::LeaderServiceSlot;
 use crate::network::frame::Kind;
 use crate::network::inbound::Inbound;
 use crate::type_config::{LogId, voters_of};
+
+/// Holds back the vote checks of a connection on which nothing arrives.
+///
+/// The dialer takes every frame as proof that its own bytes arrive, and a vote check is the only frame that it has not asked for. A steady
+/// flow of them would keep it from replacing a connection that is stalled towards the leader. Heartbeats confirm the rounds meanwhile.
+#[derive(Default)]
+struct VoteChecks {
+    /// When the oldest check without a response was sent, and how many bytes had arrived by then.
+    oldest: Option<(Instant, u64)>,
+    /// Whether the newest round got no check.
+    has_skipped: bool,
+}
+
+impl VoteChecks {
+    /// Returns whether a new round gets a check. It gets none if `received_bytes` has stood still for `timeout` since an earlier check.
+    fn admit(&mut self, received_bytes: u64, timeout: Duration) -> bool {
+        let now = Instant::now();
+        self.oldest.take_if(|(_, bytes)| *bytes < received_bytes);
+        let (sent_at, _) = *self.oldest.get_or_insert((now, received_bytes));
+        self.has_skipped = now >= sent_at + timeout;
+        !self.has_skipped
+    }
+}
 
 impl PeerService {
     /// Serves a forwarding connection from `peer` until it ends.
@@ -23,13 +48,15 @@ impl PeerService {
         let mut barriers = FuturesUnordered::new();
         let mut calls = FuturesUnordered::new();
         let mut rounds = self.reads.watch_rounds();
+        let mut checks = VoteChecks::default();
         loop {
             tokio::select! {
                 biased;
                 Ok(()) = rounds.changed() => {
                     let round = *rounds.borrow_and_update();
                     // A learner's response never counts. If the peer is promoted during this round, a heartbeat confirms the round.
-                    if voters_of(&self.context.directory.members()).any(|voter| voter == peer) {
+                    let is_voter = voters_of(&self.context.directory.members()).any(|voter| voter == peer);
+                    if is_voter && checks.admit(inbound.received_bytes(), self.context.health.election_timeout) {
                         inbound.writer.put(Kind::VoteCheck, &peer::VoteCheck { round });
                         inbound.writer.flush_within(self.context.reply_timeout).await?;
                     }
@@ -44,6 +71,9 @@ impl PeerService {
                 }
                 frame = inbound.next() => {
                     let Some(frame) = frame? else { return Ok(()) };
+                    if std::mem::take(&mut checks.has_skipped) {
+                        rounds.mark_changed();
+                    }
                     match frame.kind {
                         Kind::Forward => self.batcher.push(proposals(frame)?),
                         Kind::ReadIndex => {
