@@ -125,7 +125,6 @@ fn vote_checks_do_not_hide_a_connection_that_is_stalled_towards_the_leader() {
     });
 }
 
-/// Only a vote check can confirm these reads, because the follower's responses to heartbeats wait for its disk.
 #[test]
 fn a_follower_gets_vote_checks_again_as_soon_as_it_responds() {
     Script::run(async |cluster| {
@@ -144,6 +143,13 @@ fn a_follower_gets_vote_checks_again_as_soon_as_it_responds() {
         let read = timeout(Duration::from_millis(300), cluster.get(leader));
         let (read, ()) = futures::future::join(read, thaw).await;
         assert_eq!(read, Ok(Ok("second".to_owned())));
+
+        // Without vote checks, each of these reads would wait for a heartbeat.
+        let began = Instant::now();
+        for _ in 0..20 {
+            cluster.get(leader).await.unwrap();
+        }
+        assert!(began.elapsed() < Duration::from_millis(500));
     });
 }
 
