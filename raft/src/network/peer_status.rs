@@ -44,6 +44,13 @@ pub struct PeerStatus {
     resumes_from: Option<u64>,
 }
 
+impl PeerStatus {
+    /// Whether the peer sends away and takes over watchers that require no leader.
+    pub fn moves_watchers(&self) -> bool {
+        self.resumes_from.is_some()
+    }
+}
+
 /// The newest period in which this member was unable to serve.
 #[derive(Clone, Copy)]
 struct Outage {

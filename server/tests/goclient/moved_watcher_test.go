@@ -168,6 +168,30 @@ func TestWatcherStaysIfNoEventRingCouldServeIt(t *testing.T) {
 	}
 }
 
+// During a rolling change of the flag, a member without it would cancel a watcher that resumes behind a compaction.
+func TestWatcherStaysWhileAVoterLacksTheFlag(t *testing.T) {
+	c, ctx := startCluster(t), within(t)
+	for member := range 2 {
+		c.kill(member)
+		c.flags[member] = append(c.flags[member], "--client-failover-all-watches")
+		c.start(member)
+		must(c.client(member).Get(ctx, "key"))(t)
+	}
+	// This client never resumes, so it gets an event only if its stream stays.
+	client, _ := c.clientThatResumesAt(ctx, 0)
+	fill(ctx, t, client, "small", 4, noise(1, 1))
+	stays := must(watch(ctx, client, "quiet"))(t)
+	// Members report to each other once a second.
+	time.Sleep(3 * time.Second)
+	// This watch ends later than the other would move.
+	ends := c.client(0).Watch(clientv3.WithRequireLeader(ctx), "quiet")
+	c.loseQuorum()
+	<-ends
+	c.start(1)
+	must(client.Put(ctx, "quiet", ""))(t)
+	check(t, receive(stays, 1))
+}
+
 // A stream that stays depends neither on what the peers remember nor on how soon its client would resume.
 func TestWatcherThatRequiresNoLeaderStaysByDefault(t *testing.T) {
 	c, ctx := startCluster(t), within(t)

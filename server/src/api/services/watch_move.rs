@@ -86,7 +86,8 @@ pub(super) async fn time_to_move(
         });
         let has_no_other_member = comes_back && !watchers.is_ahead;
         // A stream that requires a leader has asked for an error rather than silence.
-        let could_meet_compaction = watchers.needs_database && !requires_leader;
+        let could_meet_compaction = !requires_leader
+            && (watchers.needs_database || voter_statuses(node).any(|status| !status.moves_watchers()));
         if watchers.awaits_history || could_meet_compaction || has_no_other_member {
             continue;
         }
