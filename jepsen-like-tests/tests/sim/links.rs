@@ -125,32 +125,26 @@ fn vote_checks_do_not_hide_a_connection_that_is_stalled_towards_the_leader() {
     });
 }
 
+/// The follower resumes at several moments between two heartbeats, because the read must not wait for the next one.
 #[test]
 fn a_follower_gets_vote_checks_again_as_soon_as_it_responds() {
-    Script::run(async |cluster| {
-        let leader = cluster.leader().await;
-        let (follower, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        cluster.put(follower, "first").await;
-        cluster.slow_down(follower, Duration::from_secs(600));
-        cluster.put(leader, "second").await;
-        cluster.freeze(follower);
-        beside_reads(cluster, leader, sleep(Duration::from_secs(2))).await;
-        cluster.kill(other);
-        let thaw = async {
-            sleep(Duration::from_millis(100)).await;
-            cluster.thaw(follower);
-        };
-        let read = timeout(Duration::from_millis(300), cluster.get(leader));
-        let (read, ()) = futures::future::join(read, thaw).await;
-        assert_eq!(read, Ok(Ok("second".to_owned())));
-
-        // Without vote checks, each of these reads would wait for a heartbeat.
-        let began = Instant::now();
-        for _ in 0..20 {
-            cluster.get(leader).await.unwrap();
-        }
-        assert!(began.elapsed() < Duration::from_millis(500));
-    });
+    for pause in [10, 35, 60, 85].map(Duration::from_millis) {
+        Script::run(async |cluster| {
+            let leader = cluster.leader().await;
+            let (follower, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+            cluster.put(follower, "value").await;
+            cluster.freeze(follower);
+            beside_reads(cluster, leader, sleep(Duration::from_secs(2))).await;
+            cluster.kill(other);
+            let thaw = async {
+                sleep(pause).await;
+                cluster.thaw(follower);
+            };
+            let read = timeout(pause + Duration::from_millis(25), cluster.get(leader));
+            let (read, ()) = futures::future::join(read, thaw).await;
+            assert_eq!(read, Ok(Ok("value".to_owned())), "{pause:?}");
+        });
+    }
 }
 
 #[test]

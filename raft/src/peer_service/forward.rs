@@ -24,6 +24,8 @@ use crate::type_config::{LogId, voters_of};
 struct VoteChecks {
     /// When the oldest check without a response was sent, and how many bytes had arrived by then.
     oldest: Option<(Instant, u64)>,
+    /// Whether the newest round got no check.
+    has_skipped: bool,
 }
 
 impl VoteChecks {
@@ -32,7 +34,8 @@ impl VoteChecks {
         let now = Instant::now();
         self.oldest.take_if(|(_, bytes)| *bytes < received_bytes);
         let (sent_at, _) = *self.oldest.get_or_insert((now, received_bytes));
-        now < sent_at + timeout
+        self.has_skipped = now >= sent_at + timeout;
+        !self.has_skipped
     }
 }
 
@@ -68,6 +71,10 @@ impl PeerService {
                 }
                 frame = inbound.next() => {
                     let Some(frame) = frame? else { return Ok(()) };
+                    // A skipped round need not wait for the next heartbeat.
+                    if std::mem::take(&mut checks.has_skipped) {
+                        rounds.mark_changed();
+                    }
                     match frame.kind {
                         Kind::Forward => self.batcher.push(proposals(frame)?),
                         Kind::ReadIndex => {
