@@ -90,7 +90,7 @@ fn connections_that_fall_silent_once_are_no_fault_of_forwarding() {
 async fn beside_reads<T>(cluster: &Script, leader: u64, work: impl Future<Output = T>) -> T {
     let reads = async {
         loop {
-            cluster.get(leader).await.unwrap();
+            cluster.get(leader).await.expect("the leader has a quorum");
             sleep(Duration::from_millis(100)).await;
         }
     };
