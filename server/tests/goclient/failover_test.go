@@ -170,15 +170,30 @@ func (c *cluster) leadWithFailPoints(ctx context.Context) (stall func()) {
 }
 
 // This is the situation of kubeadm's kube-apiserver, which lists everything again after `no leader`.
+//
+// If the response to a heartbeat happens to show the stalled member the new term, that member knows no leader, and the watch must end with
+// that error. The test then starts over.
 func TestWatchThatRequiresALeaderOutlastsAStallOfTheLeadersDisk(t *testing.T) {
-	c, ctx := startCluster(t), within(t)
-	stall, client := c.leadWithFailPoints(ctx), c.client(0)
-	revision := must(client.Get(ctx, "key"))(t).Header.Revision
-	changes := client.Watch(clientv3.WithRequireLeader(ctx), "key", clientv3.WithRev(revision+1))
-	stall()
-	c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count > 0 })
-	must(c.client(1).Put(ctx, "key", ""))(t)
-	check(t, receive(changes, 1))
+	for range 4 {
+		c, ctx := startCluster(t), within(t)
+		stall, client := c.leadWithFailPoints(ctx), c.client(0)
+		revision := must(client.Get(ctx, "key"))(t).Header.Revision
+		changes := client.Watch(clientv3.WithRequireLeader(ctx), "key", clientv3.WithRev(revision+1))
+		stall()
+		c.waitForMetric("kelson_server_unable_to_serve", func(value int) bool { return value == 1 })
+		if c.metric("etcd_server_has_leader") == 0 {
+			if response := <-changes; !errors.Is(response.Err(), rpctypes.ErrNoLeader) {
+				t.Fatalf("the watch on a member without a leader: %v", response.Err())
+			}
+			t.Log("the stalled member has stepped down")
+			continue
+		}
+		c.waitForMetric("kelson_server_turned_away_total", func(count int) bool { return count > 0 })
+		must(c.client(1).Put(ctx, "key", ""))(t)
+		check(t, receive(changes, 1))
+		return
+	}
+	t.Error("each stall has ended the watch")
 }
 
 func TestKeepAliveStreamIsSentAwayWithoutAQuorumButNotDuringASlowElection(t *testing.T) {
