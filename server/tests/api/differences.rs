@@ -35,6 +35,9 @@ pub enum Difference {
     /// MemberPromote for a learner that has stopped. etcd compares only its last acknowledged index with the
     /// leader's, and makes it a voter. Kelson refuses. The test does not ask etcd.
     StoppedLearnerIsNotPromoted,
+    /// A membership change that a follower receives right after it has responded to another one. If etcd's leader has
+    /// not applied the first change yet, it drops the second, and the call times out. Kelson serves both.
+    BackToBackMemberChanges,
     /// A put that crosses the quota while it is applied. etcd stores it and answers with an error; Kelson
     /// answers with the error and stores nothing.
     PutOverQuotaIsNotStored,

@@ -17,6 +17,15 @@ const LENIENT: &[&str] = &["--strict-reconfig-check=false"];
 const NOT_IN_SYNC: &str = "etcdserver: can only promote a learner member which is in sync with leader";
 const NOT_FOUND: &str = "etcdserver: member not found";
 
+/// Returns `client` once the leader accepts another membership change. Only etcd needs the wait: its leader confirms
+/// a linearizable read after it has marked the previous change as applied.
+pub(crate) async fn ready(client: &Client) -> &Client {
+    if !Difference::BackToBackMemberChanges.applies() {
+        client.member_list().await;
+    }
+    client
+}
+
 /// Returns the member list without a quorum.
 async fn local_members(client: &Client) -> Vec<pb::Member> {
     let request = pb::MemberListRequest { linearizable: false };
@@ -83,10 +92,14 @@ async fn a_voter_is_added_and_removed_through_a_follower() {
     assert_eq!(in_time("its exit", cluster[joiner].ended()).await.code(), Some(0));
     let log = cluster.log(joiner);
     assert!(log.contains("removed"), "{log}");
-    assert_refused(client.remove_member(id).await, Code::NotFound, NOT_FOUND);
+    assert_refused(
+        ready(&client).await.remove_member(id).await,
+        Code::NotFound,
+        NOT_FOUND,
+    );
     assert_refused(client.promote_member(id).await, Code::NotFound, NOT_FOUND);
     assert_refused(
-        client.update_member(id, &[&unused_url()]).await,
+        ready(&client).await.update_member(id, &[&unused_url()]).await,
         Code::NotFound,
         NOT_FOUND,
     );
@@ -255,10 +268,8 @@ async fn peer_urls_are_updated_through_a_follower() {
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
         // The second call finds the URLs already set.
         for _ in 0..2 {
-            assert_eq!(
-                client.update_member(id, &urls).await.expect("the update").members,
-                expected
-            );
+            let updated = ready(&client).await.update_member(id, &urls).await;
+            assert_eq!(updated.expect("the update").members, expected);
         }
     }
     for index in 0..cluster.size() {

@@ -7,6 +7,7 @@ use tonic::Code;
 use super::state;
 use crate::api::differences::Difference;
 use crate::api::harness::Cluster;
+use crate::api::membership::ready;
 
 #[tokio::test]
 async fn invalid_changes_are_refused_by_a_single_member() {
@@ -34,7 +35,7 @@ async fn refuses_invalid_changes(cluster: &Cluster, member: usize) {
     let client = cluster.client(member);
     let (state, before) = (state::of(cluster).await, client.member_list().await.members);
     let (first, used_url) = (before[0].id, before[0].peer_ur_ls[0].as_str());
-    let free_url = unused_url();
+    let (own_id, free_url) = (client.member_id().await, unused_url());
 
     let bad_urls = "etcdserver: given member URLs are invalid";
     for urls in [
@@ -58,11 +59,19 @@ async fn refuses_invalid_changes(cluster: &Cluster, member: usize) {
 
     let exists = "etcdserver: Peer URLs already exists";
     for urls in [&[used_url][..], &[&free_url, used_url]] {
-        assert_refused(client.add_voter(urls).await, Code::FailedPrecondition, exists);
-        assert_refused(client.add_learner(urls).await, Code::FailedPrecondition, exists);
+        assert_refused(
+            ready(&client).await.add_voter(urls).await,
+            Code::FailedPrecondition,
+            exists,
+        );
+        assert_refused(
+            ready(&client).await.add_learner(urls).await,
+            Code::FailedPrecondition,
+            exists,
+        );
         if let Some(other) = before.get(1) {
             assert_refused(
-                client.update_member(other.id, urls).await,
+                ready(&client).await.update_member(other.id, urls).await,
                 Code::FailedPrecondition,
                 exists,
             );
@@ -71,16 +80,25 @@ async fn refuses_invalid_changes(cluster: &Cluster, member: usize) {
 
     let not_found = "etcdserver: member not found";
     for id in [0, UNKNOWN_ID] {
-        assert_refused(client.promote_member(id).await, Code::NotFound, not_found);
-        assert_refused(client.remove_member(id).await, Code::NotFound, not_found);
         assert_refused(
-            client.update_member(id, &[&free_url]).await,
+            ready(&client).await.promote_member(id).await,
+            Code::NotFound,
+            not_found,
+        );
+        assert_refused(
+            ready(&client).await.remove_member(id).await,
+            Code::NotFound,
+            not_found,
+        );
+        assert_refused(
+            ready(&client).await.update_member(id, &[&free_url]).await,
             Code::NotFound,
             not_found,
         );
     }
+    // etcd has another error for a voter that lags. The member that has served the changes above does not lag.
     assert_refused(
-        client.promote_member(first).await,
+        ready(&client).await.promote_member(own_id).await,
         Code::FailedPrecondition,
         "etcdserver: can only promote a learner member",
     );
