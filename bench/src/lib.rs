@@ -87,6 +87,7 @@ async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
             load,
         } => run_load(&endpoints, connections, &load).await,
         Subcommand::Compare(plan) => compare::compare(&plan).await?.all_measured(),
+        Subcommand::CompareSimultaneously(plan) => compare::simultaneous::compare(&plan).await,
         Subcommand::Growth(plan) => growth::compare(&plan).await.map(drop),
         Subcommand::Sweep {
             servers,

@@ -37,6 +37,7 @@ pub enum Subcommand {
         load: Load,
     },
     Compare(compare::Plan),
+    CompareSimultaneously(compare::Plan),
     Growth(growth::Plan),
     Sweep {
         servers: Vec<String>,
@@ -77,7 +78,14 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
             plan: everything_plan(flags)?,
         },
         "load" => load(flags)?,
-        "compare" => Subcommand::Compare(compare_plan(flags, flags.value("a")?, flags.value("b")?)?),
+        "compare" => {
+            let plan = compare_plan(flags, flags.value("a")?, flags.value("b")?)?;
+            if flags.value("simultaneous")? {
+                Subcommand::CompareSimultaneously(plan)
+            } else {
+                Subcommand::Compare(plan)
+            }
+        }
         "growth" => Subcommand::Growth(growth_plan(flags)?),
         "sweep" => Subcommand::Sweep {
             servers: flags.servers(),
@@ -277,6 +285,12 @@ fn compare_command() -> Command {
                 "BINARY",
                 "etcd's benchmark tool; without it, its rows are skipped",
             ),
+            flag(
+                "simultaneous",
+                "true|false",
+                "Load both clusters at once with the light rows S1 to S4, and only print the ratio of their CPU time",
+            )
+            .default_value("false"),
         ])
         .args(compare_flags())
 }

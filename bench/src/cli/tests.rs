@@ -99,6 +99,14 @@ fn load_takes_all_its_flags() {
 }
 
 #[test]
+fn compare_loads_both_clusters_at_once_only_if_asked() {
+    parsed!(Subcommand::Compare(plan) = "compare --a x --b y");
+    assert_eq!(plan.a, "x");
+    parsed!(Subcommand::CompareSimultaneously(plan) = "compare --a x --b y --simultaneous true --rows S1");
+    assert_eq!(plan.rows, ["S1"]);
+}
+
+#[test]
 fn every_workload_has_a_name() {
     for (name, work) in [
         ("put", Work::Put),

@@ -71,7 +71,8 @@ impl Channel {
         Ok(channel)
     }
 
-    async fn open_with_pings(endpoint: &str) -> Result<(Self, PingPong), Error> {
+    /// Connects, and also returns the handle that sends pings on this first connection.
+    pub(crate) async fn open_with_pings(endpoint: &str) -> Result<(Self, PingPong), Error> {
         let mut tasks = JoinSet::new();
         let (sender, pings) = open(endpoint, &mut tasks).await?;
         let shared = Shared {

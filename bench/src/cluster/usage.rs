@@ -29,6 +29,22 @@ pub(crate) fn cpu_of(process: &Process) -> anyhow::Result<Duration> {
     Ok(duration_of(stat.utime + stat.stime))
 }
 
+/// As [`cpu_of`], but to the nanosecond. `/proc` rounds to 10 ms, which is several percent of a short, light load.
+pub(crate) fn exact_cpu_of(process: &Process) -> anyhow::Result<Duration> {
+    let (mut clock, mut time) = (0, libc::timespec::default());
+    // SAFETY: each call writes one value through its pointer, which is to a local of that type.
+    let has_failed = unsafe {
+        libc::clock_getcpuclockid(process.pid(), &raw mut clock) != 0
+            || libc::clock_gettime(clock, &raw mut time) != 0
+    };
+    anyhow::ensure!(
+        !has_failed,
+        "cannot read the CPU time of process {}",
+        process.pid()
+    );
+    Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
+}
+
 /// Returns how often the present threads of `process` have gone to sleep, and so had to be woken.
 pub(crate) fn wake_ups_of(process: &Process) -> anyhow::Result<u64> {
     let threads = process.tasks()?.filter_map(|task| task.ok()?.status().ok());
@@ -200,6 +216,7 @@ mod tests {
     fn this_process_and_this_machine_can_be_read() -> anyhow::Result<()> {
         let without_children = cpu_of(&Process::myself()?)?;
         assert!(own_cpu()? >= without_children);
+        assert!(exact_cpu_of(&Process::myself()?)? > without_children);
         let machine = MachineTime::so_far()?;
         assert!(machine.all >= machine.stolen);
         assert_eq!(

@@ -9,12 +9,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
+use tokio::task::JoinSet;
 
 use crate::client::connection;
 use crate::client::rpc;
 use crate::cluster::Cluster;
 use crate::cluster::binary::on_path;
 use crate::cluster::setup::Setup;
+use crate::workload::apiserver::Apiserver;
 use crate::workload::kv::{self, Length, Load, Work};
 use crate::workload::list::{self, ListMode};
 use crate::workload::watch::{Fanout, Watching};
@@ -41,6 +43,21 @@ const WORKS: [(Work, usize, usize); 9] = [
 
 /// The sizes and rates of further puts: Kubernetes' objects at an ordinary pace and at full speed, and large values.
 const PUTS: [(usize, Option<f64>); 3] = [(2048, Some(500.0)), (2048, None), (32 * 1024, None)];
+
+/// How long members receive Kubernetes' requests one at a time. The compiler ranks code by how often it ran, so these slow requests
+/// need longer than the saturating loads to count as hot.
+const KUBERNETES_TIME: Duration = Duration::from_secs(25);
+
+/// The rate of a quiet Kubernetes cluster, in requests per second. Timers fire and threads sleep between its requests.
+const KUBERNETES_QUIET_RATE: f64 = 100.0;
+
+/// The resources that are written at the same time, so that an entry has a few commands.
+const KUBERNETES_RESOURCES: [&str; 4] = [
+    "/registry/configmaps/",
+    "/registry/events/",
+    "/registry/leases/",
+    "/registry/secrets/",
+];
 
 /// Builds the server of the workspace in the working directory below `directory`. Returns where it is. With `falls_back`, a
 /// missing `llvm-profdata` gives a warning and a build without a profile. With `is_static`, the result needs no shared library.
@@ -77,6 +94,18 @@ pub async fn build(directory: &Path, falls_back: bool, is_static: bool) -> anyho
     for setup in [Setup::of(3), production] {
         work(&server, setup, &directory).await?;
     }
+    // kube-apiserver uses mutual TLS, and its members have workers only on larger machines.
+    for workers in [Some(0), production.workers] {
+        work_for_kubernetes(
+            &server,
+            Setup {
+                workers,
+                ..production
+            },
+            &directory,
+        )
+        .await?;
+    }
     let merged = run(Command::new(tool)
         .args(["merge", "--output"])
         .arg(&profile)
@@ -86,6 +115,25 @@ pub async fn build(directory: &Path, falls_back: bool, is_static: bool) -> anyho
     let flags = [vec![format!("-Cprofile-use={}", profile.display())], linking].concat();
     std::fs::copy(rustc.build(&directory, &flags)?, &result)?;
     Ok(result)
+}
+
+/// Runs a cluster under the requests of kube-apiserver. It is a new one, because members stop compressing after many random values.
+async fn work_for_kubernetes(server: &Path, setup: Setup, directory: &Path) -> anyhow::Result<()> {
+    println!("  Kubernetes' requests to {setup}");
+    let mut cluster = Cluster::start_with(&server.to_string_lossy(), setup, directory).await?;
+    let mut pods = Apiserver::start(&cluster.endpoints(), "/registry/pods/").await?;
+    pods.run(None, KUBERNETES_TIME).await?;
+    pods.run(Some(KUBERNETES_QUIET_RATE), TIME).await?;
+    let mut clients = JoinSet::new();
+    for prefix in KUBERNETES_RESOURCES {
+        let mut client = Apiserver::start(&cluster.endpoints(), prefix).await?;
+        clients.spawn(async move { client.run(None, TIME).await });
+    }
+    for result in clients.join_all().await {
+        result?;
+    }
+    drop(pods);
+    cluster.stop().await
 }
 
 /// Runs a cluster under load. Members write what they have counted when they end in order.

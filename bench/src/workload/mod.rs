@@ -1,6 +1,7 @@
 //! The workloads that the suites run. Each uses only the etcd v3 API or process signals, so it runs unchanged
 //! against Kelson and etcd.
 
+pub(crate) mod apiserver;
 pub(crate) mod calls;
 pub mod etcd_tool;
 pub mod failover;

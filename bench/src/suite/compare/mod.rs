@@ -5,12 +5,13 @@
 //! A/B ratios of its pairs of runs.
 //!
 //! [`mod@rows`] defines the workloads, [`mod@measure`] runs one of them, [`results`] holds the measurements,
-//! and [`report`] renders them.
+//! and [`report`] renders them. [`simultaneous`] is a second mode, which loads both clusters at once.
 
 mod measure;
 mod report;
 mod results;
 mod rows;
+pub(crate) mod simultaneous;
 
 use std::path::{Path, PathBuf};
 
