@@ -1,22 +1,27 @@
 #!/usr/bin/env python3
 """Measures two stores alternately under a real kube-apiserver, and prints Markdown tables.
 
-Each run starts three members with kubeadm's flags and mutual TLS. The first pair of runs also goes through four events: the
-leader is killed, each member restarts, each member is defragmented, and a follower is cut off. It needs root, ip, unshare,
-openssl and a quiet machine. A pair takes about 4 minutes on two cores, and so do the events.
+Each run starts three members with kubeadm's flags and mutual TLS. It ends with four events: the leader is killed, each member
+restarts, each member is defragmented, and a follower is cut off. The tables have the medians of the runs, and the chart shows
+the first pair. It needs root, ip, unshare, openssl and a quiet machine. A pair takes about 8 minutes on two cores.
+
+With --simultaneous, both stores get only the fixed rate, at the same time. The ratio of their CPU time then does not depend on
+the machine's varying speed.
 """
 
 import argparse
 import shutil
 import sys
 import tempfile
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor, as_completed, wait
 from functools import partial
 from pathlib import Path
 
 from apiserver import TARGET
-from apiserver_report import chart, events_table, figures_table
+from apiserver_load import RATE
+from apiserver_report import chart, events_table, figures_table, simultaneous_line
 from apiserver_run import EVENTS, STEPS, Plan, Result, run
+from apiserver_simultaneous import Side, run_side
 from sandbox import RunError, Sandboxes
 
 BAR_CHARACTERS = 30
@@ -59,6 +64,30 @@ def run_all(plans: list[Plan], directory: Path) -> list[Result]:
     return results
 
 
+def compare_alternately(plans: list[Plan], directory: Path) -> None:
+    """Takes the plans of the two stores in turn."""
+    results = run_all(plans, directory)
+    pairs = list(zip(results[::2], results[1::2], strict=True))
+    print(figures_table(pairs))
+    if plans[0].has_events:
+        picture = directory / "apiserver.svg"
+        picture.write_text(chart(pairs[0]))
+        print(f"\n{events_table(pairs)}\n\nchart: {picture}")
+
+
+def compare_simultaneously(stores: list[Path], apiserver: Path, rounds: int, rate: int, directory: Path) -> None:
+    homes = [directory / f"{number}-{store.name}" for number, store in enumerate(stores)]
+    sides = [Side(store, apiserver, rounds, rate, homes[1 - number], is_second=number == 1) for number, store in enumerate(stores)]
+    with ThreadPoolExecutor(len(sides)) as pool, Sandboxes(deadline_seconds=None) as sandboxes:
+        running = [pool.submit(sandboxes.call, run_side, side, home) for side, home in zip(sides, homes, strict=True)]
+        # The first failure is the cause. The other side would only report that it has waited in vain.
+        for ended in as_completed(running):
+            ended.result()
+    for home in homes:
+        shutil.rmtree(home / "data")
+    print(simultaneous_line([store.name for store in stores], [ended.result() for ended in running]))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = partial(parser.add_argument, type=Path, metavar="PATH")
@@ -66,9 +95,11 @@ def main() -> int:
     add("--b", default=TARGET / "peers/etcd", help="the second store (default: target/peers/etcd)")
     add("--kube-apiserver", default=TARGET / "tools/k8s/bin/kube-apiserver", help="default: in target/tools/k8s/bin")
     add("--dir", default=TARGET, help="gets a new directory for the data, the logs and the chart (default: target)")
-    parser.add_argument("--pairs", type=int, default=3, metavar="N", help="runs of each store (default: 3)")
+    parser.add_argument("--pairs", type=int, default=3, metavar="N", help="runs of each store, or simultaneous rounds (default: 3)")
     parser.add_argument("--objects", type=int, default=20_000, metavar="N", help="objects to create and list (default: 20000)")
     parser.add_argument("--no-events", action="store_true", help="leave out the four events and the chart")
+    parser.add_argument("--simultaneous", action="store_true", help="load both stores at once, and compare only their CPU time")
+    parser.add_argument("--rate", type=int, default=RATE, metavar="N", help=f"with --simultaneous, of each verb per second (default: {RATE})")
     arguments = parser.parse_args()
     *stores, apiserver = (path.resolve() for path in (arguments.a, arguments.b, arguments.kube_apiserver))
     for binary in (*stores, apiserver):
@@ -76,27 +107,22 @@ def main() -> int:
             parser.error(f"{binary} is not an executable file")
     if arguments.pairs < 1 or arguments.objects < 100:
         parser.error("--pairs must be at least 1, and --objects at least 100")
+    if not 1 <= arguments.rate <= RATE or (arguments.rate != RATE and not arguments.simultaneous):
+        parser.error(f"--rate needs --simultaneous, and must be between 1 and {RATE}")
 
     arguments.dir.mkdir(parents=True, exist_ok=True)
-    directory = Path(tempfile.mkdtemp(prefix="apiserver-", dir=arguments.dir))
-    plans = [
-        Plan(store, apiserver, arguments.objects, has_events=pair == 0 and not arguments.no_events)
-        for pair in range(arguments.pairs)
-        for store in stores
-    ]
+    directory = Path(tempfile.mkdtemp(prefix="apiserver-", dir=arguments.dir)).resolve()
     try:
-        results = run_all(plans, directory)
+        if arguments.simultaneous:
+            compare_simultaneously(stores, apiserver, arguments.pairs, arguments.rate, directory)
+        else:
+            pair = [Plan(store, apiserver, arguments.objects, has_events=not arguments.no_events) for store in stores]
+            compare_alternately(pair * arguments.pairs, directory)
     except RunError as error:
         print(f"FAILED: {error}\nlogs: {directory}")
         return 1
     except KeyboardInterrupt:
         return 130
-    pairs = list(zip(results[::2], results[1::2], strict=True))
-    print(figures_table(pairs))
-    if not arguments.no_events:
-        picture = directory / "apiserver.svg"
-        picture.write_text(chart(pairs[0]))
-        print(f"\n{events_table(pairs[0])}\n\nchart: {picture}")
     return 0
 
 

@@ -54,9 +54,9 @@ class Namespace:
     def delete_collection(self) -> None:
         self.endpoint.call_for_text(self._path, None, LONG_TIMEOUT_SECONDS, "DELETE")
 
-    def steadily(self, is_over: Callable[[float], bool]) -> list[Sample]:
-        """Sends the verbs at the fixed rate until `is_over(seconds since the start)`. The namespace must have `STANDING_OBJECTS`."""
-        start, per_second, samples = time.monotonic(), RATE * len(VERBS), []
+    def steadily(self, is_over: Callable[[float], bool], rate: int = RATE) -> list[Sample]:
+        """Sends each verb at `rate` until `is_over(seconds since the start)`. The namespace must have `STANDING_OBJECTS`."""
+        start, per_second, samples = time.monotonic(), rate * len(VERBS), []
         with ThreadPoolExecutor(per_second * TIMEOUT_SECONDS) as pool:
             for number in itertools.count():
                 due = number / per_second

@@ -36,15 +36,37 @@ def figures_table(pairs: list[Pair]) -> str:
     return "\n".join(rows)
 
 
-def events_table(pair: Pair) -> str:
-    rows = [f"| event | store | requests | failed | succeeded after more than {SLOW_SECONDS} s | slowest, s |", "|---|---|--:|--:|--:|--:|"]
-    for name in pair[0].events:
-        for label, result in zip((name, ""), pair, strict=True):
-            samples = result.events[name]
-            failed = sum(sample.has_failed for sample in samples)
-            slow = sum(sample.latency_seconds > SLOW_SECONDS and not sample.has_failed for sample in samples)
-            slowest = max(sample.latency_seconds for sample in samples)
-            rows.append(f"| {label} | {result.server} | {len(samples):,} | {failed:,} | {slow:,} | {slowest:.2f} |")
+def simultaneous_line(names: list[str], rounds: list[list[float]]) -> str:
+    """Takes each store's CPU seconds per request in each round."""
+    ratios = [a / b for a, b in zip(*rounds, strict=True)]
+    times = ", ".join(f"{name} {number(median(seconds) * 1000)} ms" for name, seconds in zip(names, rounds, strict=True))
+    return f"the store's CPU per request: {times}; {median(ratios):.2f}x ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def counts_cell(counts: list[int]) -> str:
+    """Returns the median of `counts`, and their range if they differ."""
+    middle = f"{median(counts):,.0f}"
+    return middle if min(counts) == max(counts) else f"{middle} ({min(counts):,} to {max(counts):,})"
+
+
+def events_table(pairs: list[Pair]) -> str:
+    """Returns the medians of each event over the runs, and the Raft terms that it has begun in each run."""
+    rows = [
+        f"| event | store | requests | failed | succeeded after more than {SLOW_SECONDS} s | slowest, s | new terms in each run |",
+        "|---|---|--:|--:|--:|--:|--:|",
+    ]
+    for name in pairs[0][0].events:
+        for side, label in enumerate((name, "")):
+            observations = [pair[side].events[name] for pair in pairs]
+            runs = [observation.samples for observation in observations]
+            cells = [
+                f"{median(len(run) for run in runs):,.0f}",
+                counts_cell([sum(sample.has_failed for sample in run) for run in runs]),
+                counts_cell([sum(sample.latency_seconds > SLOW_SECONDS and not sample.has_failed for sample in run) for run in runs]),
+                f"{median(max(sample.latency_seconds for sample in run) for run in runs):.2f}",
+                ", ".join(str(observation.terms) for observation in observations),
+            ]
+            rows.append(f"| {label} | {pairs[0][side].server} | {' | '.join(cells)} |")
     return "\n".join(rows)
 
 
@@ -74,7 +96,7 @@ def _line(samples: list[Sample], left: float, pixels_per_second: float, color: s
 
 def chart(pair: Pair) -> str:
     """Returns an SVG picture of the latency over time, with one panel for each event. All panels have the same scales."""
-    lengths = {name: max(result.events[name][-1].due_seconds for result in pair) for name in pair[0].events}
+    lengths = {name: max(result.events[name].samples[-1].due_seconds for result in pair) for name in pair[0].events}
     pixels_per_second = (WIDTH - LEFT - RIGHT - GAP * (len(lengths) - 1)) / sum(lengths.values())
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" font-family="sans-serif" font-size="13">',
@@ -91,6 +113,6 @@ def chart(pair: Pair) -> str:
         parts += [f'<path d="M{left:.1f} {_y(seconds)}h{width:.1f}" stroke="#ddd"/>' for seconds in LATENCY_TICKS]
         parts += [_text(left + tick * pixels_per_second, HEIGHT - BOTTOM + 18, str(tick)) for tick in range(0, int(length), 10)]
         for side in (1, 0):
-            parts += _line(pair[side].events[name], left, pixels_per_second, COLORS[side])
+            parts += _line(pair[side].events[name].samples, left, pixels_per_second, COLORS[side])
         left += width + GAP
     return "\n".join([*parts, "</svg>\n"])

@@ -36,6 +36,7 @@ SETTLE_SECONDS = 2
 # The load runs for this long before an event, and after all members serve again.
 BEFORE_SECONDS, AFTER_SECONDS = 3, 5
 DOWN_SECONDS, CUT_OFF_SECONDS = 8, 20
+LISTS = 5
 # The steps of a run without events.
 STEPS = 6
 
@@ -48,22 +49,31 @@ class Plan:
     has_events: bool
 
 
+@dataclass(frozen=True)
+class Observation:
+    """What one event has done."""
+
+    samples: list[Sample]
+    # The Raft terms that have begun. Each is an election, or an attempt at one.
+    terms: int
+
+
 @dataclass
 class Result:
     server: str
     # By the label of the figure's row.
     figures: dict[str, float] = field(default_factory=dict)
-    events: dict[str, list[Sample]] = field(default_factory=dict)
+    events: dict[str, Observation] = field(default_factory=dict)
 
 
 class Meter:
     """Measures the duration of a `with` block, and the CPU time that all members use in it."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._members = cluster.members
+        self._cluster = cluster
 
     def _read(self) -> tuple[float, float]:
-        return time.monotonic(), sum(member.cpu_seconds() for member in self._members)
+        return time.monotonic(), self._cluster.cpu_seconds()
 
     def __enter__(self) -> None:
         time.sleep(SETTLE_SECONDS)
@@ -109,8 +119,13 @@ EVENTS = {
 }
 
 
-def observe(event: Callable[[Cluster, int], None], cluster: Cluster, namespace: Namespace) -> list[Sample]:
-    """Returns the requests from shortly before an event until shortly after the cluster has recovered."""
+def term_of(cluster: Cluster) -> int:
+    """Returns the highest term of any member."""
+    return max(int(retry(member.status, STARTUP_SECONDS)["raftTerm"]) for member in cluster.members)
+
+
+def observe(event: Callable[[Cluster, int], None], cluster: Cluster, namespace: Namespace) -> Observation:
+    """Sends requests from shortly before an event until shortly after the cluster has recovered."""
 
     def play() -> None:
         time.sleep(BEFORE_SECONDS)
@@ -119,11 +134,12 @@ def observe(event: Callable[[Cluster, int], None], cluster: Cluster, namespace: 
             member.await_reads(STARTUP_SECONDS)
         time.sleep(AFTER_SECONDS)
 
+    first_term = term_of(cluster)
     with ThreadPoolExecutor(1) as pool:
         playing = pool.submit(play)
         samples = namespace.steadily(lambda _: playing.done())
     playing.result()
-    return samples
+    return Observation(samples, term_of(cluster) - first_term)
 
 
 def expect_objects(listing: str, count: int) -> None:
@@ -163,21 +179,43 @@ def measure_many_objects(meter: Meter, namespace: Namespace, count: int) -> dict
     log("creates")
     with meter:
         namespace.fill(count)
-    figures = {
+    return {
         f"ConfigMaps of 1 KiB that {CLIENTS} clients create per second": count / meter.seconds,
         "the store's CPU for each of those, ms": meter.cpu_seconds / count * 1000,
     }
-    log("a list")
-    with meter:
-        listing = namespace.read()
-    expect_objects(listing, count)
-    return figures | {f"a list of {count:,} objects, s": meter.seconds}
+
+
+def sent_bytes(cluster: Cluster) -> float:
+    """Returns the bytes that all members have sent to their gRPC clients."""
+    pages = (member.endpoint.call_for_text("/metrics", None, STARTUP_SECONDS) for member in cluster.members)
+    lines = (line for page in pages for line in page.splitlines())
+    return sum(float(line.split()[-1]) for line in lines if line.startswith("etcd_network_client_grpc_sent_bytes_total"))
+
+
+def measure_lists(cluster: Cluster, namespace: Namespace, count: int, version: str) -> dict[str, float]:
+    """Lists at a resource `version` from before kube-apiserver's start. Its cache serves every other list without the store."""
+    log("lists")
+    times = []
+    for _ in range(LISTS):
+        sent, start = sent_bytes(cluster), time.monotonic()
+        listing = namespace.read(f"?resourceVersion={version}&resourceVersionMatch=Exact")
+        times.append(time.monotonic() - start)
+        expect_objects(listing, count)
+        if sent_bytes(cluster) - sent < count * 1024:
+            raise RunError("kube-apiserver has served the list from its cache")
+    return {f"a list of {count:,} objects from the store, s": statistics.median(times)}
+
+
+def start_cluster(store: Path) -> Cluster:
+    """Starts three members as kubeadm would, and waits until they serve."""
+    cluster = Cluster(store, Environment(has_tls=True), client_tls_port=TLS_PORT, is_benchmark=True, flags=KUBEADM_FLAGS)
+    cluster.prepare()
+    return cluster
 
 
 def run(plan: Plan) -> Result:
     log("startup")
-    cluster = Cluster(plan.store, Environment(has_tls=True), client_tls_port=TLS_PORT, is_benchmark=True, flags=KUBEADM_FLAGS)
-    cluster.prepare()
+    cluster = start_cluster(plan.store)
     result, meter = Result("Kelson" if cluster.is_kelson else "etcd"), Meter(cluster)
     apiserver = Apiserver(plan.apiserver, cluster)
     with meter:
@@ -187,6 +225,9 @@ def run(plan: Plan) -> Result:
     result.figures |= measure_steady_load(meter, steady)
     result.figures |= measure_deletion(meter, endpoint)
     result.figures |= measure_many_objects(meter, many, plan.objects)
+    version = json.loads(many.read("?limit=1"))["metadata"]["resourceVersion"]
+    # This write puts `version` into the past, so that the next kube-apiserver's cache begins after it.
+    Namespace(endpoint, "later")
 
     log("a restart of kube-apiserver")
     apiserver.kill()
@@ -195,6 +236,8 @@ def run(plan: Plan) -> Result:
         # kube-apiserver refuses such a list until it has filled its watch cache.
         retry(partial(many.read, "?resourceVersion=0&labelSelector=absent"), STARTUP_SECONDS)
     result.figures["kube-apiserver's start on those objects, s"] = meter.seconds
+    time.sleep(SETTLE_SECONDS)
+    result.figures |= measure_lists(cluster, many, plan.objects, version)
 
     if plan.has_events:
         time.sleep(AFTER_SECONDS)

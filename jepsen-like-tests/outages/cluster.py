@@ -186,6 +186,10 @@ class Cluster:
         if self.certificates:
             self.certificates.issue(DAY_SECONDS)
 
+    def cpu_seconds(self) -> float:
+        """Returns the CPU time of all running members."""
+        return sum(member.cpu_seconds() for member in self.members)
+
     def number_of(self, member_id: str) -> int:
         """Returns the number of the member with this hexadecimal id."""
         return self._ids.index(str(int(member_id, 16)))
