@@ -54,6 +54,7 @@ pub(super) fn describe(command: &Command, origin: u64) -> Option<Record> {
 }
 
 impl State {
+    /// Begins a timeline of the archive, or ends the open segment of the current one.
     pub(super) fn change_timeline(&mut self, change: TimelineChange) -> Result<Applied, Rejected> {
         if !self.allows_archive() {
             return Err(Rejected::FeatureLevel);

@@ -101,6 +101,7 @@ impl State {
             .check(&self.leases, id, self.auth.rights(actor)?, actor)
     }
 
+    /// Applies a change to users, roles or the token key. It is rejected during a downgrade, whose target may not store it.
     pub(super) fn change_auth(&mut self, change: AuthChange) -> Result<Applied, Rejected> {
         // At level 3 the key can be missing at any time, and a downgrade cannot be cancelled without a login.
         let is_exempt = self.feature_level >= FeatureLevel::Three && change.is_about_token_key();
@@ -126,6 +127,7 @@ impl State {
         }
     }
 
+    /// Replaces the users and roles, and forgets what was known about permissions on leases.
     pub(super) fn set_auth(&mut self, auth: Auth) {
         let level = self.feature_level;
         self.hash.replace_auth(Some((&self.auth, level)), (&auth, level));

@@ -1,4 +1,5 @@
-//! Applies the commands about the cluster: alarms, a member's name and client URLs, the history id, and the feature level.
+//! Applies the commands about the cluster: alarms, a member's name and client URLs, the history id, the cluster version and the
+//! feature level.
 
 use crate::auth::Auth;
 use crate::command::{AlarmAction, AlarmKind};
@@ -9,13 +10,15 @@ use crate::store::outcome::Applied;
 use crate::store::state::State;
 
 impl State {
+    /// Lists, raises or clears alarms, and returns those of etcd's response: the listed ones, the raised one, or the cleared one
+    /// if it was active.
     pub(super) fn alarm(
         &mut self,
         action: AlarmAction,
         member: u64,
         kind: AlarmKind,
     ) -> Vec<(u64, AlarmKind)> {
-        let touched = match action {
+        let is_in_response = match action {
             AlarmAction::Get => {
                 let asked = |alarm: &&(u64, AlarmKind)| kind == AlarmKind::None || alarm.1 == kind;
                 return self.alarms.iter().filter(asked).copied().collect();
@@ -38,9 +41,10 @@ impl State {
                 removed
             }
         };
-        Vec::from_iter(touched.then_some((member, kind)))
+        Vec::from_iter(is_in_response.then_some((member, kind)))
     }
 
+    /// Raises NOSPACE for `member`, and records that its quota is the cause. Only such an alarm is cleared automatically.
     pub(super) fn quota_exceeded(&mut self, member: u64) -> Result<Applied, Rejected> {
         if self.feature_level < FeatureLevel::Three {
             return Err(Rejected::FeatureLevel);
@@ -52,6 +56,7 @@ impl State {
         Ok(Applied::Alarm(raised))
     }
 
+    /// Sets the name and the client URLs of a member. A membership change has only its peer URLs, so each member publishes the rest.
     pub(super) fn publish(
         &mut self,
         id: u64,
@@ -66,7 +71,20 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Successive leaders can each propose an id, and only the first takes effect.
+    /// Sets the cluster version. A lower one begins a downgrade.
+    pub(super) fn set_cluster_version(&mut self, version: String) -> Applied {
+        let old = self.cluster_version.take();
+        self.hash.replace_version(old.as_deref(), Some(&version));
+        self.cluster_version = Some(version);
+        // No release below level 3 knows the timeline, and entries are not dated during a downgrade to one.
+        if self.is_leaving(FeatureLevel::Three) {
+            self.timeline = None;
+        }
+        Applied::Done
+    }
+
+    /// Sets the history id, if the current one is `replaces`; 0 stands for none. Successive leaders can each propose an id, and
+    /// only the first takes effect.
     pub(super) fn set_history_id(&mut self, new: HistoryId, replaces: u64) -> Result<Applied, Rejected> {
         if self.feature_level < FeatureLevel::Four {
             return Err(Rejected::FeatureLevel);
@@ -78,6 +96,9 @@ impl State {
         Ok(Applied::Done)
     }
 
+    /// Moves the feature level toward its target, which is the highest level unless a downgrade is in progress. A lower level
+    /// discards the state that it cannot store.
+    ///
     /// The direction is checked here, because a proposal can commit after the downgrade has begun or ended.
     pub(super) fn set_feature_level(&mut self, level: FeatureLevel) -> Result<Applied, Rejected> {
         let target = self.downgrade_target().unwrap_or(FeatureLevel::MAX);

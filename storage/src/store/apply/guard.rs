@@ -41,6 +41,7 @@ impl<'a> Applying<'a> {
         MutexGuard::unlock_fair(self.state);
     }
 
+    /// Whether the entry can take long, so that apply shares the lock with readers.
     pub(super) fn is_long(&self) -> bool {
         self.is_long
     }

@@ -1,7 +1,16 @@
 //! Applies puts, range deletions and compactions.
+//!
+//! A put or a deletion never changes a stored row. It adds a row at the next revision, and points the index at that row.
+//! This file has two names for what the index held for a key before the change:
+//!
+//! * `old` is the key's newest entry. It can be a tombstone, until a compaction removes that. The new row links to it, so that
+//!   reads at past revisions can walk back.
+//! * `old_live` is the same entry if it is not a tombstone. Only that is visible to clients, for example as `prev_kv`.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::guard::Applying;
 use crate::command::{DeleteRange, Put};
@@ -20,48 +29,38 @@ use crate::tables::Row;
 const DELETION_BATCH_KEYS: usize = if cfg!(test) { 3 } else { 4096 };
 
 impl State {
+    /// Rejects a put whose lease does not exist, or that keeps the value or the lease of a key that does not exist.
     pub(super) fn check_put(&self, put: &Put) -> Result<(), Rejected> {
         if put.lease != 0 && self.leases.ttl(put.lease).is_none() {
             return Err(Rejected::LeaseNotFound);
         }
-        let keeps = put.ignore_value || put.ignore_lease;
-        if keeps && !self.index.get(&put.key).is_some_and(|meta| meta.live) {
+        let needs_key = put.ignore_value || put.ignore_lease;
+        if needs_key && !self.index.get(&put.key).is_some_and(|meta| meta.live) {
             return Err(Rejected::KeyNotFound);
         }
         Ok(())
     }
 
-    /// Applies a put that has passed its checks. Returns the previous pair if `responder` reads it inline.
-    pub(super) fn put(
-        &mut self,
-        put: &Put,
-        responder: &mut Responder<'_>,
-    ) -> Result<Option<bytes::Bytes>, Fault> {
-        let mut previous = responder.previous(self, put.prev_kv, &put.key, &bytes::Bytes::new())?;
+    /// Applies a put that has passed its checks. Returns the response's `prev_kv` if `responder` reads that inline.
+    pub(super) fn put(&mut self, put: &Put, responder: &mut Responder<'_>) -> Result<Option<Bytes>, Fault> {
+        let mut prev_kvs = responder.previous(self, put.prev_kv, &put.key, &Bytes::new())?;
         self.operations.puts += 1;
         self.put_bytes += (put.key.len() + put.value.len()) as u64;
         let revision = self.next_revision();
-        let located = self.key_hints.take(&put.key).and_then(|location| {
-            let meta = self.index.view().get_at(location, &put.key)?;
-            Some((location, meta))
-        });
-        let newest = match located {
-            Some((_, meta)) => meta,
-            None => self.index.get(&put.key),
-        };
-        let live = newest.filter(|meta| meta.live);
-        let before = match live {
+        let (old, location) = self.look_up_for_put(&put.key);
+        let old_live = old.filter(|meta| meta.live);
+        let row_with_value = match old_live {
             Some(meta) if put.ignore_value => Some(self.record(meta.modified)?),
             _ => None,
         };
-        let value = match &before {
-            Some(before) => KeyValue::decode(&before.kv).unwrap_or_default().value,
+        let value = match &row_with_value {
+            Some(row) => KeyValue::decode(&row.kv).unwrap_or_default().value,
             None => &put.value,
         };
-        let former_lease = live.map_or(0, |meta| meta.lease);
-        let lease = if put.ignore_lease { former_lease } else { put.lease };
-        let create = live.map_or(revision.main, |meta| meta.create);
-        let version = live.map_or(1, |meta| meta.version + 1);
+        let old_lease = old_live.map_or(0, |meta| meta.lease);
+        let lease = if put.ignore_lease { old_lease } else { put.lease };
+        let create = old_live.map_or(revision.main, |meta| meta.create);
+        let version = old_live.map_or(1, |meta| meta.version + 1);
         let kv = self.arena.encode(&KeyValue {
             key: &put.key,
             create_revision: create as i64,
@@ -70,7 +69,7 @@ impl State {
             value,
             lease,
         });
-        let meta = KeyMeta {
+        let new = KeyMeta {
             create,
             modified: revision,
             version,
@@ -78,23 +77,33 @@ impl State {
             bytes: u32::try_from(kv.len()).expect("requests are limited far below 4 GiB"),
             live: true,
         };
-        let moved = self.leases.move_key(&put.key, former_lease, lease);
-        assert!(moved, "the lease was looked up before");
-        let place = located.map(|(location, _)| location);
-        self.write(&put.key, place, newest, meta, kv);
-        Ok(previous.pop())
+        let lease_exists = self.leases.move_key(&put.key, old_lease, lease);
+        assert!(lease_exists, "the put's checks have found its lease");
+        self.write(&put.key, location, old, new, kv);
+        Ok(prev_kvs.pop())
     }
 
-    /// Writes the tombstone of a live key.
-    pub(super) fn delete(&mut self, key: &[u8], live: KeyMeta) {
+    /// Returns the newest entry of `key`. If the key's hint is still valid, it also returns the key's location in the index,
+    /// which saves the insertion a second descent.
+    fn look_up_for_put(&mut self, key: &[u8]) -> (Option<KeyMeta>, Option<Location>) {
+        if let Some(location) = self.key_hints.take(key)
+            && let Some(old) = self.index.view().get_at(location, key)
+        {
+            return (old, Some(location));
+        }
+        (self.index.get(key), None)
+    }
+
+    /// Writes the tombstone of a live key, and detaches the key from its lease.
+    pub(super) fn delete(&mut self, key: &[u8], old_live: KeyMeta) {
         let revision = self.next_revision();
         let kv = self.arena.encode(&KeyValue {
             key,
             mod_revision: revision.main as i64,
             ..KeyValue::default()
         });
-        self.leases.move_key(key, live.lease, 0);
-        let dead = KeyMeta {
+        self.leases.move_key(key, old_live.lease, 0);
+        let tombstone = KeyMeta {
             create: 0,
             modified: revision,
             version: 0,
@@ -102,14 +111,14 @@ impl State {
             bytes: u32::try_from(kv.len()).expect("requests are limited far below 4 GiB"),
             live: false,
         };
-        self.write(key, None, Some(live), dead, kv);
+        self.write(key, None, Some(old_live), tombstone, kv);
     }
 
     /// Sets the compact revision, which makes older revisions unreadable immediately. The checkpointer
     /// deletes their rows in the background.
     pub(super) fn compact(&mut self, revision: i64) -> Result<Applied, Rejected> {
-        let never = -1;
-        if revision <= self.compacted.map_or(never, |compacted| compacted as i64) {
+        // As in etcd, a store that was never compacted counts as compacted at -1, so it accepts revision 0.
+        if revision <= self.compacted.map_or(-1, |compacted| compacted as i64) {
             return Err(Rejected::Compacted);
         }
         let revision = u64::try_from(revision).expect("-1 and below are compacted");
@@ -133,55 +142,59 @@ impl State {
         row.map(Arc::new).ok_or_else(|| self.row_missing(revision))
     }
 
-    /// Records `meta` and `kv` as the newest version of `key` in the hash, history, index, overlay and
-    /// events. `place` is the key's position in the index, if it is known.
+    /// Makes `new`, with the encoded pair `kv`, the newest entry of `key`. `location` is the key's place in the index, if known.
+    ///
+    /// This is the only place where a key changes. It updates the rolling hash that members compare, the history for reads at
+    /// past revisions, the index, the overlay of rows that await a checkpoint, and the events for watchers.
     fn write(
         &mut self,
         key: &[u8],
-        place: Option<Location>,
-        former: Option<KeyMeta>,
-        meta: KeyMeta,
-        kv: bytes::Bytes,
+        location: Option<Location>,
+        old: Option<KeyMeta>,
+        new: KeyMeta,
+        kv: Bytes,
     ) {
-        let previous = former.map(|meta| meta.modified);
-        let live = former.filter(|meta| meta.live);
+        let old_revision = old.map(|meta| meta.modified);
+        let old_live = old.filter(|meta| meta.live);
         self.hash.add_record(&kv);
-        self.hash.replace_key(key, live.as_ref(), Some(&meta));
-        if meta.live {
-            self.history.push(meta.modified, previous);
+        self.hash.replace_key(key, old_live.as_ref(), Some(&new));
+        if new.live {
+            self.history.push(new.modified, old_revision);
         } else {
-            self.history.push_deletion(meta.modified, previous);
+            self.history.push_deletion(new.modified, old_revision);
         }
-        if live.is_some() != meta.live {
-            self.live_changes.push(meta.modified.main, key, meta.live);
+        let is_created_or_deleted = old_live.is_some() != new.live;
+        if is_created_or_deleted {
+            self.live_changes.push(new.modified.main, key, new.live);
         }
-        match place {
-            Some(place) => self.index.insert_at(place, key, meta),
+        match location {
+            Some(location) => self.index.insert_at(location, key, new),
             None => {
-                self.index.insert(key, meta);
+                self.index.insert(key, new);
             }
         }
+        // The event's key is a slice of `kv`. A slice of the command would keep its whole log entry in memory.
         let key = kv.slice(key_span(&kv).expect("a record starts with its key"));
         let row = Row {
-            tombstone: !meta.live,
-            previous,
+            tombstone: !new.live,
+            previous: old_revision,
             kv: kv.clone(),
         };
-        self.overlay.push(meta.modified, Arc::new(row));
+        self.overlay.push(new.modified, Arc::new(row));
         if self.events.is_empty() {
-            // Most requests change one key, and the ring keeps this for long: no room for three more.
+            // Most requests change one key. A plain push would allocate room for four events, which the event ring would keep.
             self.events.reserve_exact(1);
         }
         self.events.push(Event {
-            kind: if meta.live {
+            kind: if new.live {
                 EventKind::Put
             } else {
                 EventKind::Delete
             },
-            revision: meta.modified,
+            revision: new.modified,
             key,
             kv,
-            previous: live.map(|meta| meta.modified),
+            previous: old_live.map(|meta| meta.modified),
         });
     }
 }
@@ -202,21 +215,21 @@ impl Applying<'_> {
         };
         // Mutant: a delete that matches no key takes a revision.
         if mutant!("empty-delete-revision") && count == 0 {
-            // A delete that deleted nothing takes a revision.
             self.revision += 1;
         }
-        let (mut left, mut last) = (count, None::<Box<[u8]>>);
-        while left > 0 {
-            let rest = last
+        // The index cannot change during a scan, so the keys are copied from it in batches.
+        let (mut keys_left, mut last_deleted) = (count, None::<Box<[u8]>>);
+        while keys_left > 0 {
+            let rest = last_deleted
                 .as_deref()
-                .map_or(span, |last| Span::of(last, &delete.range_end));
+                .map_or(span, |key| Span::of(key, &delete.range_end));
             let keys = self.scan(|root, _| first_live_keys(root, rest));
-            assert!(!keys.is_empty(), "the index has counted {left} more keys");
-            left -= keys.len() as u64;
+            assert!(!keys.is_empty(), "the index has counted {keys_left} more keys");
+            keys_left -= keys.len() as u64;
             for (key, meta) in keys {
                 self.delete(&key, meta);
                 self.wrote();
-                last = Some(key);
+                last_deleted = Some(key);
             }
         }
         Ok(deleted)

@@ -11,6 +11,7 @@ use crate::store::outcome::Applied;
 use crate::store::state::State;
 
 impl Applying<'_> {
+    /// Creates a lease. The state has only its TTL. Its deadline is kept outside of apply, which reads no clock.
     pub(super) fn grant(
         &mut self,
         id: i64,
@@ -24,6 +25,9 @@ impl Applying<'_> {
     }
 
     /// Revokes a lease and deletes its keys in one revision, in key order.
+    ///
+    /// An expiry has the term of the leader that saw the lease run out, as `expiry_term`. It is rejected in an entry of another
+    /// `term`, because the new leader may have renewed the lease.
     pub(super) fn revoke(
         &mut self,
         id: i64,
@@ -43,14 +47,14 @@ impl Applying<'_> {
         if expiry_term.is_some() && first_key(self).is_some() {
             crate::cover!("lease_ended_with_keys");
         }
-        // A deletion detaches its key.
+        // A deletion detaches its key from the lease, so each round finds the next key.
         while let Some(key) = first_key(self) {
             let live = self.index.get(&key).filter(|meta| meta.live && meta.lease == id);
             self.delete(&key, live.expect("an attached key is alive and knows its lease"));
             self.wrote();
         }
         self.set_lease_checkpoint(id, None);
-        let ttl = self.leases.remove(id).expect("it was there");
+        let ttl = self.leases.remove(id).expect("the lease was found above");
         self.hash.remove_lease(id, ttl);
         self.lease_writers.forget(id);
         effects.push(Effect::LeaseRevoked { id });
@@ -59,7 +63,8 @@ impl Applying<'_> {
 }
 
 impl State {
-    /// Applies the checkpoints that the leader of term `counted_in` has put into an entry of `term`.
+    /// Applies the checkpoints that the leader of term `counted_in` has put into an entry of `term`. A checkpoint is the
+    /// remaining TTL from which the next leader continues. Leases that no longer exist are skipped.
     pub(super) fn checkpoint_leases(
         &mut self,
         counted_in: u64,
@@ -87,6 +92,7 @@ impl State {
         Ok(Applied::Done)
     }
 
+    /// Removes all checkpoints, for a feature level that cannot store them.
     pub(super) fn clear_lease_checkpoints(&mut self) {
         let ids: Vec<i64> = self.leases.checkpoints().keys().copied().collect();
         for id in ids {

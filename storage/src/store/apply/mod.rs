@@ -1,10 +1,22 @@
 //! Command execution: how each command changes the [`State`].
 //!
-//! Apply is deterministic: it uses no clock, no randomness, and not the identity of this member. This file
-//! drops duplicates, enforces alarms, dispatches the command and closes its revision. `auth` checks its permissions.
-//! The commands are in `kv`, `txn`, `lease`, `cluster`, `auth` and `archive`. `compare` chooses a transaction's branches, and `key_hints` batches
-//! the index lookups of consecutive puts. `batch` recognizes entries that can take long, and `guard` lets readers in
-//! during those.
+//! Apply is deterministic: it uses no clock, no randomness, and not the identity of this member. Every member therefore
+//! computes the same state and the same outcomes. [`Applying::apply`] takes each command through these steps:
+//!
+//! 1. Drop it if it is a duplicate. The member that proposed a command sends it again to a new leader, so the log can have it twice.
+//! 2. Reject it if an alarm forbids it, or if its user lacks the permission.
+//! 3. Execute it. All of its changes to keys get the same main revision, and consecutive sub revisions.
+//! 4. Close that revision, if a key has changed.
+//! 5. Queue its [`Effect`]s, which are delivered once the state lock is released.
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `kv`, `txn`, `lease`, `cluster` | The commands |
+//! | `compare` | The choice of a transaction's branches |
+//! | `auth` | Permissions, and the commands about users and roles |
+//! | `archive` | The archive's timeline, and its record of each command |
+//! | `key_hints` | One index lookup for the keys of consecutive puts |
+//! | `batch`, `guard` | Recognizing entries that can take long, and letting readers in during those |
 
 pub(super) mod archive;
 pub(super) mod auth;
@@ -57,7 +69,7 @@ pub(super) enum Effect {
 type Executed<T> = Result<Result<T, Rejected>, Fault>;
 
 impl Applying<'_> {
-    /// Applies one command from a log entry of `term`, unless it is a duplicate.
+    /// Applies one command from a log entry of `term`, unless it is a duplicate. `responder` reads the records of its response.
     pub(crate) fn apply(
         &mut self,
         proposal: Proposal,
@@ -66,11 +78,8 @@ impl Applying<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Fault> {
         let Proposal { id, low, command } = proposal;
-        let level = command.feature_level();
-        if level > FeatureLevel::One {
-            let index = self.applied.map_or(0, |applied| applied.index + 1);
-            self.newest_entries.insert(level, index);
-        }
+        self.note_feature_level(command.feature_level());
+        // The leader adds these checkpoints to an entry itself. They belong to no session, and nobody waits for their outcome.
         if let (
             CommandId::NONE,
             Command::CheckpointLeases {
@@ -79,7 +88,6 @@ impl Applying<'_> {
             },
         ) = (id, &command)
         {
-            // No origin waits for the outcome.
             let _ = self.checkpoint_leases(*counted_in, term, leases);
             return Ok(());
         }
@@ -90,13 +98,15 @@ impl Applying<'_> {
             crate::cover!("apply_second_copy_dropped");
             return Ok(());
         }
-        let before = self.revision;
+        let revision_before = self.revision;
+        // A put never releases the state lock midway, so readers need no copy of the index from before it.
         if !matches!(command.inner(), Command::Put(_)) {
             self.begin_revision();
         }
         let refusal = self
             .refused_by_alarm(&command)
             .or_else(|| self.authorize(command.actor(), &command).err());
+        // The cluster has a timeline only while it is archived.
         let record = self.timeline.and_then(|_| archive::describe(&command, id.origin));
         let result = match refusal {
             Some(rejected) => Err(rejected),
@@ -111,10 +121,10 @@ impl Applying<'_> {
         }
         effects.extend(events.map(Effect::Events));
         assert!(
-            result.is_ok() || self.revision == before,
+            result.is_ok() || self.revision == revision_before,
             "a rejected command changed something"
         );
-        assert!(self.revision >= before, "the revision decreased");
+        assert!(self.revision >= revision_before, "the revision decreased");
         let outcome = Outcome {
             revision: self.revision,
             term,
@@ -126,6 +136,7 @@ impl Applying<'_> {
         Ok(())
     }
 
+    /// Runs a command that alarms and permissions allow.
     fn execute(
         &mut self,
         command: Command,
@@ -158,16 +169,7 @@ impl Applying<'_> {
                 name,
                 client_urls,
             } => Ok(self.publish(id, name, client_urls)),
-            Command::ClusterVersion { version } => {
-                let before = self.cluster_version.take();
-                self.hash.replace_version(before.as_deref(), Some(&version));
-                self.cluster_version = Some(version);
-                // No release below level 3 knows the timeline, and entries are not dated during a downgrade to one.
-                if self.is_leaving(FeatureLevel::Three) {
-                    self.timeline = None;
-                }
-                Ok(Ok(Applied::Done))
-            }
+            Command::ClusterVersion { version } => Ok(Ok(self.set_cluster_version(version))),
             Command::SetFeatureLevel { level } => Ok(self.set_feature_level(level)),
             Command::CheckpointLeases {
                 term: counted_in,
@@ -194,8 +196,19 @@ impl Applying<'_> {
 }
 
 impl State {
-    /// Records command `id` in its session. Returns `false` if it must be dropped: it is a duplicate or, from
-    /// level 2 on, its origin was removed and has no session any more.
+    /// Notes that the entry in progress needs `level`. A downgrade waits until such entries have left the log.
+    fn note_feature_level(&mut self, level: FeatureLevel) {
+        if level > FeatureLevel::One {
+            let index = self.applied.map_or(0, |applied| applied.index + 1);
+            self.newest_entries.insert(level, index);
+        }
+    }
+
+    /// Records command `id` in the session of its origin, which is the member that proposed it. The origin has the outcomes of
+    /// all sequence numbers below `low`, so the session can forget those.
+    ///
+    /// Returns `false` if the command must be dropped: it is a duplicate or, from level 2 on, its origin was removed and has no
+    /// session any more.
     fn admit(&mut self, id: CommandId, low: u64) -> bool {
         let is_removed = self.feature_level >= FeatureLevel::Two && self.removed_members.contains(&id.origin);
         !is_removed && self.sessions.admit(id, low)
@@ -207,7 +220,7 @@ impl State {
         if self.alarms.is_empty() {
             return None;
         }
-        let (grows, changes) = match command {
+        let (adds_data, changes_data) = match command {
             Command::Put(_) | Command::LeaseGrant { .. } => (true, true),
             Command::Txn(txn) => (compare::has_put(txn), !compare::is_read_only(txn)),
             Command::DeleteRange(_) | Command::LeaseRevoke { .. } | Command::Compact { .. } => (false, true),
@@ -223,17 +236,17 @@ impl State {
             Command::AsUser { command, .. } => return self.refused_by_alarm(command),
         };
         let active = |kind| self.alarms.iter().any(|(_, active)| *active == kind);
-        if changes && active(AlarmKind::Corrupt) {
+        if changes_data && active(AlarmKind::Corrupt) {
             return Some(Rejected::Corrupt);
         }
-        if grows && active(AlarmKind::NoSpace) {
+        if adds_data && active(AlarmKind::NoSpace) {
             crate::cover!("nospace_refused_at_apply");
             return Some(Rejected::NoSpace);
         }
         None
     }
 
-    /// Returns the revision of the next change.
+    /// Returns the revision of the next change. Each change of the command so far has one event, so their number is the sub revision.
     fn next_revision(&self) -> Revision {
         let sub = u32::try_from(self.events.len()).expect("a request has far fewer changes than 2^32");
         Revision::new(self.revision + 1, sub)

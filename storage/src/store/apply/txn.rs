@@ -12,6 +12,7 @@ use crate::store::response::Responder;
 use crate::store::state::State;
 
 impl Applying<'_> {
+    /// Applies `txn` as a whole, or rejects it. Every check precedes the first write, because writes cannot be rolled back.
     pub(super) fn txn(&mut self, txn: &Txn, responder: &mut Responder<'_>) -> Executed<TxnApplied> {
         let decided = self.decide(txn).and_then(|decisions| {
             let lease_exists = |id| self.leases.ttl(id).is_some();
@@ -30,7 +31,6 @@ impl Applying<'_> {
                     && let Some(TxnOp::Put(first)) = txn.success.first()
                     && self.check_put(first).is_ok()
                 {
-                    // A transaction that is refused keeps its first write.
                     self.put(first, responder)?;
                 }
                 Ok(Err(rejected))
@@ -40,6 +40,7 @@ impl Applying<'_> {
         }
     }
 
+    /// Returns the current state, as the one against which a transaction is evaluated.
     fn before(&self) -> Before<'_, State> {
         Before {
             state: self.reading(),
@@ -47,7 +48,7 @@ impl Applying<'_> {
         }
     }
 
-    /// Evaluates the comparisons; in a long entry, as a reader would.
+    /// Evaluates the comparisons. In a long entry it releases the state lock meanwhile, because they can cover many keys.
     fn decide(&mut self, txn: &Txn) -> Result<Decisions, Undecided> {
         if !self.is_long() {
             return self.before().decide(txn);
@@ -63,6 +64,7 @@ impl Applying<'_> {
         })
     }
 
+    /// Runs the branches that `decisions` select, and counts the transaction for the metrics.
     fn run_txn(
         &mut self,
         txn: &Txn,
@@ -70,9 +72,10 @@ impl Applying<'_> {
         responder: &mut Responder<'_>,
     ) -> Result<TxnApplied, Fault> {
         let mut decisions = decisions.iter();
-        let before = self.operations.sum();
+        let operations_before = self.operations.sum();
         let applied = self.run_branch(txn, &mut decisions, responder)?;
-        let is_compound = self.operations.sum() > before + 1;
+        // etcd's metric counts only transactions that have run several operations.
+        let is_compound = self.operations.sum() > operations_before + 1;
         self.operations.txns += u64::from(is_compound);
         assert!(
             decisions.next().is_none() || mutant!("compare-sees-siblings"),
@@ -81,6 +84,7 @@ impl Applying<'_> {
         Ok(applied)
     }
 
+    /// Runs the branch of `txn` that the next of `decisions` selects. Nested transactions take the decisions after it.
     fn run_branch(
         &mut self,
         txn: &Txn,
@@ -91,7 +95,7 @@ impl Applying<'_> {
             .next()
             .expect("one decision per transaction on the path");
         let branch = compare::branch(txn, succeeded);
-        // Each put makes one event. Growing by doubling would copy those that are there, and leave room that the ring keeps.
+        // Each put makes one event. A vector that grew by doubling would have spare room, which the event ring would keep.
         let puts = branch.iter().filter(|op| matches!(op, TxnOp::Put(_))).count();
         self.events.reserve_exact(puts);
         let mut responses = Vec::with_capacity(branch.len());
