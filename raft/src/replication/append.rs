@@ -308,7 +308,7 @@ where
                 // This commit completes requests of this member's own clients, which go first.
                 tokio::task::yield_now().await;
             }
-            self.waiting_peer.tells(message.commit.map(|id| id.index));
+            self.waiting_peer.sends_commit(message.commit.map(|id| id.index));
             if message.quiet {
                 self.session.send(Kind::Append, message)?;
                 continue;

@@ -42,7 +42,13 @@ impl WaitingPeers {
     /// Records that the reads of `peer` wait for `read_index`.
     pub(crate) fn reads_at(&self, peer: u64, read_index: Option<LogId>) {
         let index = read_index.map(|id| id.index());
-        let raise = |known: &mut Option<u64>| std::mem::replace(known, index.max(*known)) < index;
+        let raise = |known: &mut Option<u64>| {
+            let is_newer = index > *known;
+            if is_newer {
+                *known = index;
+            }
+            is_newer
+        };
         self.read_indexes
             .lock()
             .entry(peer)
@@ -61,9 +67,9 @@ impl WaitingPeers {
         WaitingPeer {
             peer,
             read_index: self.read_indexes.lock().entry(peer).or_default().subscribe(),
-            // An earlier pipeline may have sent any of them.
-            own_entry: newest.map(|id| id.index()),
-            told: first.leader_commit.map(|id| id.index()),
+            // An earlier pipeline may have sent a write of this peer in any entry up to the newest.
+            write_index: newest.map(|id| id.index()),
+            sent_commit: first.leader_commit.map(|id| id.index()),
             last_append: None,
             is_steady: false,
             has_watchers: false,
@@ -74,11 +80,12 @@ impl WaitingPeers {
 /// What one peer's clients wait for, and what it has been told.
 pub(super) struct WaitingPeer {
     peer: u64,
+    /// The index whose commit the peer's linearizable reads wait for, if it has had any.
     read_index: watch::Receiver<Option<u64>>,
-    /// The newest entry that was sent with a command of this peer.
-    own_entry: Option<u64>,
-    /// The newest commit index that was sent.
-    told: Option<u64>,
+    /// The index whose commit the peer's writes wait for: the newest entry that was sent with one of its commands.
+    write_index: Option<u64>,
+    /// The newest commit index that was sent to the peer.
+    sent_commit: Option<u64>,
     last_append: Option<Instant>,
     /// Whether the last two appends were close together.
     is_steady: bool,
@@ -89,20 +96,21 @@ pub(super) struct WaitingPeer {
 impl WaitingPeer {
     /// Records that `entries` are about to be sent.
     pub(super) fn appends(&mut self, entries: &[Entry], now: Instant) {
-        let is_own = |entry: &&Entry| match &entry.payload {
+        // Blank and membership entries name no origin, so any member may wait for them.
+        let is_awaited = |entry: &&Entry| match &entry.payload {
             EntryPayload::Normal(batch) => kinds(&batch.proposals()).any(|(id, _)| id.origin == self.peer),
             _ => true,
         };
-        if let Some(entry) = entries.iter().rfind(is_own) {
-            self.own_entry = Some(entry.index());
+        if let Some(entry) = entries.iter().rfind(is_awaited) {
+            self.write_index = Some(entry.index());
         }
         let before = self.last_append.replace(now);
         self.is_steady = before.is_some_and(|before| now - before <= COMMIT_NOTIFY_DELAY);
     }
 
     /// Records that commit index `index` was sent.
-    pub(super) fn tells(&mut self, index: Option<u64>) {
-        self.told = self.told.max(index);
+    pub(super) fn sends_commit(&mut self, index: Option<u64>) {
+        self.sent_commit = self.sent_commit.max(index);
     }
 
     /// Records what the peer's `response` to an append says about its watchers.
@@ -117,14 +125,28 @@ impl WaitingPeer {
 
     /// Whether a notification may wait for the next append.
     pub(super) fn can_wait(&self) -> bool {
-        self.allows_delays() && self.told >= self.own_entry.max(*self.read_index.borrow())
+        self.allows_delays()
+            && !is_unsent(self.write_index, self.sent_commit)
+            && !is_unsent(*self.read_index.borrow(), self.sent_commit)
     }
 
     /// Resolves when a read waits for a commit that was not sent.
     pub(super) async fn read_waits(&mut self) {
-        let told = self.told;
+        let sent_commit = self.sent_commit;
         // An error means that the peer was removed.
-        let _ = self.read_index.wait_for(|index| *index > told).await;
+        let _ = self
+            .read_index
+            .wait_for(|index| is_unsent(*index, sent_commit))
+            .await;
+    }
+}
+
+/// Whether a client waits for the commit of the index `awaited`, and the peer has not been sent that commit.
+fn is_unsent(awaited: Option<u64>, sent_commit: Option<u64>) -> bool {
+    match (awaited, sent_commit) {
+        (None, _) => false,
+        (Some(_), None) => true,
+        (Some(awaited), Some(sent)) => sent < awaited,
     }
 }
 
@@ -166,17 +188,17 @@ mod tests {
         peer.appends(&[entry(1, 1)], now);
         peer.appends(&[entry(2, 1)], now);
         assert!(!peer.can_wait(), "its clients may wait for what was sent before");
-        peer.tells(Some(1));
+        peer.sends_commit(Some(1));
         assert!(peer.can_wait());
 
         peer.appends(&[entry(3, PEER), entry(4, 1)], now);
         assert!(!peer.can_wait());
-        peer.tells(Some(3));
+        peer.sends_commit(Some(3));
         assert!(peer.can_wait() && peer.read_waits().now_or_never().is_none());
 
         peers.reads_at(PEER, Some(LogId::new_term_index(1, 4)));
         assert!(!peer.can_wait() && peer.read_waits().now_or_never().is_some());
-        peer.tells(Some(4));
+        peer.sends_commit(Some(4));
         assert!(peer.can_wait());
 
         for has_watchers in [true, false] {

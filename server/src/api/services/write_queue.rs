@@ -1,4 +1,13 @@
-//! The fair queue in front of the Raft node: what a write costs, and how long it holds its permit for the window.
+//! Admission control for writes: they wait here, in a queue that is fair to each client, before they are proposed to Raft.
+//!
+//! * The *cost* of a write estimates the work of replicating and applying it. Its unit is bytes: those of the write's keys and
+//!   values, plus a fixed amount for each operation and for each key that apply must visit.
+//! * The *window* is the total cost that may be proposed and not yet applied. Raft's own pipeline is first in, first out, so
+//!   the window keeps that short, and the waiting happens where a small write can pass a flood.
+//! * A *permit* is one write's share of the window. The write holds it from its admission until it is applied or has failed.
+//! * A *flow* is the requests of one client connection. Requests that the member makes itself have none, and never wait.
+//!
+//! `docs/internals/overload.md` gives the size of the window and the order of the queue.
 
 use bytes::Bytes;
 use kelson_raft::node::Node;
@@ -23,17 +32,28 @@ const KEYS_MAX: u64 = 16 * 1024;
 /// The memory of a decoded operation apart from its keys and values, in bytes.
 const OPERATION_BYTES: u64 = size_of::<TxnOp>() as u64;
 
-/// Adds up what a command costs.
-struct Cost<'a> {
+/// What a write takes of the member's limits.
+struct Demand {
+    /// Its share of the window, in bytes of cost.
+    cost: u64,
+    /// The memory of its decoded operations, which it holds in addition to its request while it waits.
+    memory_bytes: u64,
+}
+
+/// Adds up the parts of a command from which its cost is computed.
+struct Tally<'a> {
     reader: &'a StoreReader,
     /// Taken for the first operation on a range, so that a command on single keys needs no lock.
     view: Option<ReadView>,
+    /// The bytes of all keys and values.
     payload_bytes: u64,
     operations: u64,
+    /// The keys that the operations on ranges cover at present.
     keys: u64,
 }
 
-impl Cost<'_> {
+impl Tally<'_> {
+    /// Adds one operation. If it has a `range_end`, up to `keys_max` keys of its range count too.
     fn add(&mut self, key: &Bytes, range_end: &Bytes, value_bytes: usize, keys_max: u64) {
         self.payload_bytes += (key.len() + range_end.len() + value_bytes) as u64;
         self.operations += 1;
@@ -49,6 +69,7 @@ impl Cost<'_> {
         }
     }
 
+    /// Adds the comparisons and both branches, because only apply knows which branch will run.
     fn add_txn(&mut self, txn: &Txn) {
         for compare in &txn.compares {
             let value_bytes = match &compare.operand {
@@ -71,10 +92,10 @@ impl Cost<'_> {
     }
 }
 
-/// Returns the cost of `command` and the memory that it holds beside its request, both in bytes; `None` if it never waits. Compactions,
-/// alarms and changes of users do not, because they are how an operator ends an overload.
-fn cost_and_bytes(reader: &StoreReader, command: &Command) -> Option<(u64, u64)> {
-    let mut cost = Cost {
+/// Returns the demand of `command`, or `None` if it never waits. Compactions, alarms and changes of users never do, because they
+/// are how an operator ends an overload.
+fn demand_of(reader: &StoreReader, command: &Command) -> Option<Demand> {
+    let mut tally = Tally {
         reader,
         view: None,
         payload_bytes: 0,
@@ -82,19 +103,19 @@ fn cost_and_bytes(reader: &StoreReader, command: &Command) -> Option<(u64, u64)>
         keys: 0,
     };
     match command {
-        Command::Put(put) => cost.add(&put.key, &Bytes::new(), put.value.len(), 0),
-        Command::DeleteRange(delete) => cost.add(&delete.key, &delete.range_end, 0, u64::MAX),
-        Command::Txn(txn) => cost.add_txn(txn),
+        Command::Put(put) => tally.add(&put.key, &Bytes::new(), put.value.len(), 0),
+        Command::DeleteRange(delete) => tally.add(&delete.key, &delete.range_end, 0, u64::MAX),
+        Command::Txn(txn) => tally.add_txn(txn),
         Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } => {}
         _ => return None,
     }
-    Some((
-        cost.payload_bytes + (cost.operations + cost.keys).clamp(1, KEYS_MAX) * KEY_COST_BYTES,
-        cost.operations * OPERATION_BYTES,
-    ))
+    Some(Demand {
+        cost: tally.payload_bytes + (tally.operations + tally.keys).clamp(1, KEYS_MAX) * KEY_COST_BYTES,
+        memory_bytes: tally.operations * OPERATION_BYTES,
+    })
 }
 
-/// A write's permit, which is its share of the window.
+/// A write that may be proposed. It holds the write's permit.
 pub(super) struct Admitted<'a> {
     node: &'a Node,
     /// `None` for a command that needs none.
@@ -107,25 +128,26 @@ impl ServiceContext {
         let (node, flow) = (&self.node, &self.caller.flow);
         // Mutant: writes are proposed in their order of arrival.
         let is_queued = !flow.is_none() && !kelson_storage::mutant!("unfair-write-order");
-        let cost = if is_queued {
-            cost_and_bytes(self.reader(), command)
+        let demand = if is_queued {
+            demand_of(self.reader(), command)
         } else {
             None
         };
-        let Some((cost, bytes)) = cost else {
+        let Some(Demand { cost, memory_bytes }) = demand else {
             return Ok(Admitted { node, permit: None });
         };
+        // Every call has already added `CALL_COST_BYTES` to its client's load.
         flow.add_load(cost.saturating_sub(CALL_COST_BYTES));
         let writes = &self.shared.fairness.writes;
         let mut waiter = self.waiter();
-        waiter.bytes += bytes;
+        waiter.bytes += memory_bytes;
         let arrived = self.caller.arrived.unwrap_or_else(Instant::now);
         let timeout = node.request_timeout();
         match writes
             .enter(waiter, cost, Some(Patience { arrived, timeout }))
             .await
         {
-            // The overload is only a consequence, and clients try another member after this error.
+            // Without a leader the queue cannot move. "No leader" names that cause, and makes clients try another member.
             Err(_) if arrived.elapsed() >= timeout && node.status().leader == 0 => Err(ClientError::NoLeader),
             entered => Ok(Admitted {
                 node,
@@ -136,7 +158,7 @@ impl ServiceContext {
 }
 
 impl Admitted<'_> {
-    /// Releases the permit of a write that has been applied, or has failed.
+    /// Releases the permit of a write that has been applied, or has failed. Only the latency of an applied write adjusts the window.
     pub(super) fn finish(mut self, is_applied: bool) {
         if let Some(permit) = self.permit.take()
             && is_applied

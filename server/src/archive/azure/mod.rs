@@ -31,7 +31,8 @@ pub(super) fn build(
     let credentials = credentials(variables)?;
     let authority = credentials
         .iter()
-        .find_map(|(key, value)| value.filter(|_| *key == Key::AuthorityHost));
+        .find(|(key, _)| *key == Key::AuthorityHost)
+        .and_then(|(_, value)| *value);
     let prefix = connector.provider.variable_prefix();
     let mut builder = MicrosoftAzureBuilder::new()
         .with_account(account)

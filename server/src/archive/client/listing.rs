@@ -39,10 +39,11 @@ pub(in crate::archive) fn with_usable_names(xml: &str, element: &str) -> String 
     let mut repaired = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
         repaired.push_str(&opening);
+        let is_this_element = piece.starts_with(['>', ' ']);
         let tag = piece
             .split_once('>')
-            .filter(|(attributes, _)| !attributes.ends_with('/'));
-        let Some((attributes, piece)) = tag.filter(|_| piece.starts_with(['>', ' '])) else {
+            .filter(|(attributes, _)| is_this_element && !attributes.ends_with('/'));
+        let Some((attributes, piece)) = tag else {
             // The element has no content, or it is another one, such as `KeyCount` for `Key`.
             repaired.push_str(piece);
             continue;

@@ -1,4 +1,5 @@
-//! The archiver's work on the bucket and the log, apart from bases. It decides nothing.
+//! The I/O behind the archiver's actions: proposals to the Raft log, and requests to the bucket. `machine/` decides which
+//! action runs when, and `base.rs` takes the bases, which are the archive's full copies.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -20,7 +21,8 @@ pub(super) fn text<T>(result: io::Result<T>) -> Result<T, String> {
 }
 
 impl Archiver {
-    /// Proposes the end of the segment that begins at `after`. The store shows whether it has ended.
+    /// Proposes to end the segment that begins after the log index `after`. `archived` is the last index of the newest segment
+    /// that this member has found in the bucket.
     pub(super) async fn propose_seal(&self, timeline: u64, after: u64, archived: u64) {
         self.propose(TimelineChange::Seal {
             timeline,
@@ -30,12 +32,14 @@ impl Archiver {
         .await;
     }
 
+    /// Proposes `change`, and ignores the result. Several members propose the same change, so it can take effect although this
+    /// proposal fails. The state machine therefore reads the store, and proposes again if the change is still missing.
     async fn propose(&self, change: TimelineChange) {
-        // Another member's proposal does as well, so only the state tells whether one is still needed.
         let _ = self.node.propose(Command::Timeline(change)).await;
     }
 
-    /// Compresses and encrypts a segment. Its upload and the queue can both ask for that, and then share one result.
+    /// Compresses and encrypts a segment. The upload needs that, and so does the queue when it must save memory. If both ask for
+    /// the same segment, the second gets the result of the first.
     pub(super) async fn pack(&self, span: Span, records: Vec<Bytes>) -> io::Result<Bytes> {
         let mut newest = self.newest_file.lock().await;
         if let Some((_, file)) = newest.take().filter(|(packed, _)| *packed == span) {
@@ -48,10 +52,11 @@ impl Archiver {
         Ok(file)
     }
 
-    /// Uploads a segment, unless another member has had time to and has done so.
+    /// Uploads a segment. With `is_first`, this member is the leader and the segment is new, so no other member has
+    /// uploaded it. Otherwise the upload is skipped if the bucket has the segment.
     pub(super) async fn upload(&self, span: Span, body: Body, is_first: bool) -> io::Result<()> {
         self.put_if_missing(span, body, is_first).await?;
-        // If the lock is taken, another file is about to replace this one.
+        // The cached file is no longer needed. If the lock is taken, `pack` is about to replace that file anyway.
         if let Ok(mut newest) = self.newest_file.try_lock() {
             newest.take_if(|(packed, _)| *packed == span);
         }
@@ -63,6 +68,7 @@ impl Archiver {
         if !is_first && self.bucket.exists(&name).await? {
             return Ok(());
         }
+        // An encrypted segment has another name. A member without a recipient must not add a plaintext copy beside it.
         let encrypted = Content::Segment(span).name(true);
         if !is_first && name != encrypted && self.bucket.exists(&encrypted).await? {
             if !self.has_met_encryption.swap(true, Ordering::Relaxed) {
@@ -79,6 +85,7 @@ impl Archiver {
         self.bucket.put(&name, file).await
     }
 
+    /// Saves the encoded proofs of what the bucket holds, so that they outlast a restart.
     pub(super) async fn remember(&self, bytes: Vec<u8>) -> Outcome {
         let save = self.memory.save.clone();
         // It fails only while the runtime shuts down.
@@ -86,6 +93,7 @@ impl Archiver {
         Outcome::Remembered
     }
 
+    /// Runs one piece of work on a timeline as a whole.
     pub(super) async fn upkeep(&self, upkeep: Upkeep) -> Outcome {
         match upkeep {
             Upkeep::Begin { replaces } => {
@@ -111,14 +119,16 @@ impl Archiver {
         }
     }
 
+    /// Lists the files of `timeline`, and checks which of them belong to this member's history.
     async fn list(&self, timeline: u64) -> io::Result<Box<Findings>> {
         let mut catalog = Catalog::list(&*self.bucket, Some(timeline)).await?;
         let listing = catalog.timelines.pop().unwrap_or_default();
-        // After the barrier this member has applied every segment of its own history that was listed.
+        // A listed segment was committed before the listing. After this read barrier, the member has therefore applied it,
+        // unless it stems from another history.
         let is_fresh = self.node.read_index().await.is_ok();
         let store = self.node.reader();
-        let place = |end| Some((end, store.feed().has_passed(timeline, &end)?));
-        let passed = listing.ends().filter_map(place).collect();
+        let compare = |end| Some((end, store.feed().has_passed(timeline, &end)?));
+        let passed = listing.ends().filter_map(compare).collect();
         let is_current = store.timeline().is_some_and(|current| current.id == timeline);
         Ok(Box::new(Findings {
             passed: (is_fresh && is_current).then_some(passed),
@@ -128,6 +138,7 @@ impl Archiver {
         }))
     }
 
+    /// Deletes `files`, and what interrupted writes have left in the directories of `timeline`.
     async fn prune(&self, timeline: u64, files: Vec<File>) -> io::Result<()> {
         for batch in File::deletions(&files) {
             self.bucket.delete(batch.iter().map(File::name).collect()).await?;

@@ -153,7 +153,8 @@ impl Archive {
     /// Returns the variables that an earlier run has set and this one takes away. `text` is that of `cluster.env`.
     pub(super) fn outdated_names(&self, text: &str) -> Vec<&'static str> {
         // A run without credentials removes none of the bucket's variables, because the members would lose their access.
-        let names = self.provider.filter(|_| self.has_secret()).map(Names::of);
+        let provider = if self.has_secret() { self.provider } else { None };
+        let names = provider.map(Names::of);
         let names = names
             .iter()
             .flat_map(|names| [names.address, names.identity].concat());
