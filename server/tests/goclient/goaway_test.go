@@ -2,6 +2,7 @@ package goclient
 
 import (
 	"bufio"
+	"context"
 	"encoding/binary"
 	"io"
 	"math"
@@ -183,6 +184,33 @@ func TestClientKeepsItsConnectionOnceABalancerMayHaveDroppedEveryMember(t *testi
 	}
 	if count := relay.connections.Load(); count != 1 {
 		t.Errorf("the client has needed %d connections", count)
+	}
+}
+
+// The only other place for the client would be the member that fell silent first. It would stay there once the quorum is back.
+func TestClientStaysOnAMemberThatTheQuorumNeeded(t *testing.T) {
+	inParallel(t)
+	c := startCluster(t)
+	c.kill(1)
+	relay := startRelay(t, c.endpoints[0], link{})
+	client := c.clientThrough(relay)
+	// Successful writes show that member 0 has had a quorum without member 1 for longer than its reports can be late.
+	for range 12 {
+		untilDone(within(t), t, func(ctx context.Context) error {
+			_, err := client.Put(ctx, "key", "value")
+			return err
+		})
+		time.Sleep(500 * time.Millisecond)
+	}
+	connections := relay.connections.Load()
+	c.kill(2)
+	c.waitForMetric("kelson_server_unable_to_serve", func(value int) bool { return value == 1 })
+	for range 10 {
+		must(client.Get(within(t), "key", clientv3.WithSerializable()))(t)
+		time.Sleep(500 * time.Millisecond)
+	}
+	if count := relay.connections.Load(); count != connections {
+		t.Errorf("the client has opened %d more connections", count-connections)
 	}
 }
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::Router;
 use super::failover::reaches_quorum_until;
 use crate::api::services::ServiceContext;
-use crate::api::services::failover::{brief_wait, unable_until};
+use crate::api::services::failover::{REPORT_INTERVAL, brief_wait, unable_until};
 use crate::base::woken::when_woken;
 use crate::rpc::reconnects::{LeftOpen, Lineage, Origin};
 use crate::security::auth::Peer;
@@ -27,6 +27,10 @@ const AGE_MIN: Duration = Duration::from_secs(1);
 /// Time for which a member that reaches a quorum must have been unable to serve, in election timeouts. An ordinary election has ended
 /// by then.
 const ELECTION_TIMEOUTS: u32 = 2;
+
+/// Time by which a peer's silence must precede this member's own fault to count as an earlier fault, in election timeouts. A leader
+/// takes two of them to notice that it is cut off.
+const SILENCE_ELECTION_TIMEOUTS: u32 = 3;
 
 /// What the first request of a connection shows about the library that its client uses.
 #[derive(Default)]
@@ -97,7 +101,7 @@ async fn wait_until_due(
             continue;
         }
         let is_too_soon = (lineage.retry_age(state.since)).is_some_and(|age| now - opened < age);
-        if is_too_soon || may_be_last_connection(&context, state, opened) {
+        if is_too_soon || others_lack_quorum(node, state) || may_be_last_connection(&context, state, opened) {
             earliest = now + AGE_MIN;
             continue;
         }
@@ -108,6 +112,27 @@ async fn wait_until_due(
 /// Returns until when `state` may be no more than an election. A new connection could then reach the frozen leader, and hang there.
 fn may_be_electing_until(node: &Node, state: Inability) -> Option<Instant> {
     Some(reaches_quorum_until(node)?.min(state.since + ELECTION_TIMEOUTS * node.election_timeout()))
+}
+
+/// Whether this member was needed for the quorum when it lost its leader, because other voters had already fallen silent.
+///
+/// The rest of the cluster then has no quorum either. A client could only move to one of the silent members, and would stay there
+/// after this one has recovered.
+fn others_lack_quorum(node: &Node, state: Inability) -> bool {
+    // The reports of a peer that this very fault has silenced can end this long before the member notices the fault.
+    let margin = REPORT_INTERVAL + SILENCE_ELECTION_TIMEOUTS * node.election_timeout();
+    // Right after a start, a peer may not have reported yet.
+    let was_heard = |peer| {
+        node.peer_status(peer)
+            .is_none_or(|status| status.at + margin > state.since)
+    };
+    let mut voters = node.members();
+    voters.retain(|member| !member.is_learner);
+    let heard = voters
+        .iter()
+        .filter(|voter| voter.id != node.id() && was_heard(voter.id));
+    // With fewer peers it had no quorum before, so it knows nothing about the others.
+    state.cause == InabilityCause::NoLeader && heard.count() == voters.len() / 2
 }
 
 /// Whether the client of a connection that was `opened` at that time may get no other. Without a quorum, a load balancer with probes drops
