@@ -1,6 +1,6 @@
 //! [`Inability`]: the fact that this member cannot serve writes and linearizable reads. It performs no I/O and reads no clock.
 //!
-//! The server uses the fact to send clients to other members. It has no part in elections, and no memory: the first sign of progress ends it.
+//! This state only sends clients to other members. It never starts or prevents an election. The first sign of progress ends it.
 //!
 //! Time is counted in the forwarder's sweeps, so that a pause of this process does not look like the leader's silence.
 

@@ -151,8 +151,8 @@ impl Facts {
         ranked.max_by_key(|(rank, _)| *rank).map(|(_, best)| best)
     }
 
-    /// Returns why `voter` would serve better than the leader. No advantage counts at the price of a more important one, so no move
-    /// gives the new leader a reason to move back.
+    /// Returns why `voter` would serve better than the leader. The reasons are ranked. A lower one does not count if `voter` is
+    /// worse in a higher one, so no move gives the new leader a reason to move back.
     pub(super) fn advantage_of(&self, voter: &Voter) -> Option<ElectionReason> {
         let (own, peer) = (&self.own, voter.report.as_ref()?);
         let can_lead = voter.contact != Contact::Silent && peer.is_in_quorum && !peer.is_in_doubt;
