@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use crate::backup::data::{Client, save};
 use crate::backup::member::cluster;
-use crate::backup::objects::Incident;
+use crate::backup::objects::{Incident, json};
 use crate::backup::tools::{etcd, kelson, run, shell};
 
 /// The number of random histories for each pair of a source and a target, and of steps in each history.
@@ -206,6 +206,75 @@ async fn deletions_in_kelson_are_listed_and_undone_one_by_one() {
 #[ignore = "needs etcd"]
 async fn deletions_in_etcd_are_listed_and_undone_one_by_one() {
     deletions_are_listed_and_undone_one_by_one(&etcd("etcd"), &[]).await;
+}
+
+#[tokio::test]
+async fn custom_objects_are_put_back_only_if_kube_apiserver_will_keep_and_read_them() {
+    const CRD: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
+    let definition = |versions: &[&str], is_marked: bool| {
+        let versions = Vec::from_iter(versions.iter().map(|name| serde_json::json!({ "name": name })));
+        let mark = is_marked.then_some("2026-03-08T09:02:11Z");
+        let value = serde_json::json!({ "metadata": { "deletionTimestamp": mark }, "spec": { "versions": versions } });
+        value.to_string().into_bytes()
+    };
+    let key = |name: &str| format!("/registry/example.com/widgets/shop/{name}");
+    let widget = |version: &str, is_marked| json(&format!("example.com/{version}"), "w", is_marked);
+    let scratch = tempfile::tempdir().unwrap();
+    let member = single(scratch.path(), "m", &kelson()).await;
+    let client = Client::of(&member).await;
+    client.put(CRD, &definition(&["v1"], false), 0).await;
+    client.put(&key("old"), &widget("v1", false), 0).await;
+    save(&member, "s.db").await;
+
+    // The CRD's versions and its mark, the one object in the cluster, the flag, and the hazard.
+    let (deleting, unreadable) = (Some("may go on deleting"), Some("every list of them would fail"));
+    for (versions, is_marked, present, flag, hazard) in [
+        (
+            &["v1"][..],
+            true,
+            Some(("old", "v1", false)),
+            "--replace",
+            deleting,
+        ),
+        (&["v1"], true, Some(("old", "v1", true)), "--replace", None),
+        (&["v1"], true, None, "--replace", None),
+        (&["v2"], false, None, "--skip-existing", unreadable),
+        (
+            &["v1", "v2"],
+            false,
+            Some(("new", "v2", false)),
+            "--skip-existing",
+            None,
+        ),
+        (
+            &["v1", "v2"],
+            false,
+            Some(("new", "v2", false)),
+            "--replace",
+            unreadable,
+        ),
+        (&["v2"], false, Some(("old", "v2", false)), "--replace", None),
+    ] {
+        for name in ["old", "new"] {
+            member.client().delete(&key(name)).await;
+        }
+        client.put(CRD, &definition(versions, is_marked), 0).await;
+        if let Some((name, version, is_marked)) = present {
+            client.put(&key(name), &widget(version, is_marked), 0).await;
+        }
+        let before = client.keys_at(0).await;
+        let line = format!(
+            "snapshot put-back s.db --crd widgets.example.com --apply {flag} --endpoints {}",
+            member.client_url
+        );
+        let result = run(&kelson(), scratch.path(), &line);
+        let case = format!("{versions:?} {is_marked} {present:?} {flag}: {result:?}");
+        assert_eq!(client.keys_at(0).await == before, hazard.is_some(), "{case}");
+        match hazard {
+            Some(text) => assert!(result.is_err_and(|error| error.contains(text)), "{case}"),
+            None => assert!(result.is_ok(), "{case}"),
+        }
+    }
 }
 
 #[tokio::test]

@@ -72,16 +72,27 @@ impl Root {
     /// Returns the keys of the namespace and of the CRD that the object at `key` belongs to, as far as it has them.
     pub(in crate::cli) fn containers_of(&self, key: &[u8]) -> impl Iterator<Item = Vec<u8>> + use<> {
         let namespace = self.namespace_of(key).map(|name| self.namespace_key(name));
+        namespace.into_iter().chain(self.definition_of(key))
+    }
+
+    /// Returns the key of the CRD that defines the object at `key`, if that is a custom object.
+    pub(in crate::cli) fn definition_of(&self, key: &[u8]) -> Option<Vec<u8>> {
         let mut parts = self.parts(key);
-        let definition = match (parts.next(), parts.next(), parts.next()) {
+        match (parts.next(), parts.next(), parts.next()) {
             (Some(group), Some(plural), Some(_))
                 if group.contains(&b'.') && !BUILT_IN_GROUPS.contains(&group) =>
             {
                 Some(self.definition_key(plural, group))
             }
             _ => None,
-        };
-        namespace.into_iter().chain(definition)
+        }
+    }
+
+    /// Returns the prefix of the objects that the CRD at `key` defines; `None` if `key` is no CRD's.
+    pub(in crate::cli) fn objects_defined_by(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let name = key.strip_prefix(&self.0[..])?.strip_prefix(DEFINITIONS)?;
+        let dot = name.iter().position(|byte| *byte == b'.')?;
+        Some(self.custom_resource(&name[..dot], &name[dot + 1..]))
     }
 
     /// Returns the name of the namespace that the object at `key` is in.

@@ -3,6 +3,8 @@
 //! Built-in objects are in protobuf: [`PROTOBUF`], and then an envelope with the API version and the object. Source: `Unknown`
 //! in `k8s.io/apimachinery/pkg/runtime/generated.proto`. CRDs and their objects are in JSON. Any bytes are accepted.
 
+use std::collections::BTreeSet;
+
 use prost::Message;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -110,6 +112,29 @@ pub(in crate::cli) fn encryption_key(value: &[u8]) -> Option<&[u8]> {
 }
 
 // Each decoder below declares only the fields on the path to the one that it reads. The others are skipped without a copy.
+
+/// Returns the names in `spec.versions` of a CRD, if `value` is one that can be read.
+pub(in crate::cli) fn defined_versions(value: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
+    #[derive(Deserialize)]
+    struct Definition {
+        spec: Spec,
+    }
+    #[derive(Deserialize)]
+    struct Spec {
+        versions: Vec<Version>,
+    }
+    #[derive(Deserialize)]
+    struct Version {
+        name: String,
+    }
+    let versions = json_object::<Definition>(value)?.spec.versions;
+    Some(
+        versions
+            .into_iter()
+            .map(|version| version.name.into_bytes())
+            .collect(),
+    )
+}
 
 fn protobuf_version(envelope: &[u8]) -> Option<Vec<u8>> {
     #[derive(Message)]

@@ -106,6 +106,15 @@ impl Cluster {
         prefix: &[u8],
         mut wanted: impl FnMut(&[u8]) -> bool,
     ) -> Result<bool, CommandError> {
+        self.has_pair(prefix, |_, value| wanted(value))
+    }
+
+    /// Whether a key with `prefix` is `wanted`, by that key and its value.
+    pub(super) fn has_pair(
+        &mut self,
+        prefix: &[u8],
+        mut wanted: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, CommandError> {
         // A prefix is empty or ends with a slash.
         let range_end = prefix
             .split_last()
@@ -126,7 +135,7 @@ impl Cluster {
             };
             let kvs: Vec<_> = page.kvs.iter().filter_map(|kv| KeyValue::decode(kv)).collect();
             match kvs.last() {
-                _ if kvs.iter().any(|kv| wanted(kv.value)) => return Ok(true),
+                _ if kvs.iter().any(|kv| wanted(kv.key, kv.value)) => return Ok(true),
                 Some(last) if page.more => key = [last.key, b"\0"].concat(),
                 _ => return Ok(false),
             }

@@ -4,6 +4,7 @@
 //! moment already is left alone, so the command is safe to repeat.
 
 mod cluster;
+mod definitions;
 mod encryption;
 mod findings;
 mod plan;
@@ -38,7 +39,7 @@ pub(super) const FLAGS: &[Flag] = &[
     Flag::switch("apply", "false", "Write. Without it, only show the plan."),
     Flag::switch("replace", "false", "Overwrite keys that exist with other values."),
     Flag::switch("skip-existing", "false", "Leave those keys as they are."),
-    Flag::switch("force", "false", "Write although Kubernetes would delete the objects again, kube-apiserver may not decrypt a \
+    Flag::switch("force", "false", "Write although Kubernetes would delete the objects again, kube-apiserver may not read a \
         value, or that cannot be checked."),
 ];
 
@@ -93,7 +94,8 @@ impl PutBack {
         if let Some(what) = self.selection.missing_in(merge)? {
             let origin = self.origin.name();
             return Err(CommandError::Failed(format!(
-                "at {moment}, the {origin} does not have {what}; `kelson {origin} history` shows when it existed"
+                "at {moment}, the {origin} does not have {what}; `kelson {origin} history` shows when it existed. If that lists \
+                 nothing, check the name, or use an older backup"
             )));
         }
         let mut cluster = Cluster::new(client);
@@ -137,9 +139,16 @@ impl PutBack {
                  some are back; kube-apiserver keeps running".to_owned(),
             );
         }
+        if matches!(self.selection, Selection::Definitions(_)) && count(steps, Action::Create) > 0 {
+            findings.warnings.push(
+                "--crd does not restore what these objects owned, such as Secrets; `history --deletions` lists those, so put them \
+                 back before the operators start".to_owned(),
+            );
+        }
         findings.warnings.extend(self.selection.neighbors_in(merge)?);
         terminating::check_objects(steps, root, &self.selection, self.origin, &mut findings);
         terminating::check_containers(steps, root, &self.selection, cluster, &mut findings);
+        definitions::check(merge, steps, root, cluster, &mut findings)?;
         encryption::check(merge, steps, root, self.origin, cluster, &mut findings)?;
         Ok(findings)
     }

@@ -1,0 +1,128 @@
+//! Checks custom objects against their CustomResourceDefinition (CRD), as both will be once the plan has been written.
+//!
+//! kube-apiserver cannot read an object whose API version its CRD lacks. One such object fails every list of its resource, and
+//! with that the garbage collector and the deletion of every namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kelson_storage::etcd::Merge;
+use kelson_storage::key_value::KeyValue;
+
+use super::cluster::Cluster;
+use super::findings::Findings;
+use super::plan::{Action, Step, value_of};
+use crate::base::key_text::escape;
+use crate::cli::kubernetes::keys::Root;
+use crate::cli::kubernetes::value::{Form, Phase, defined_versions};
+use crate::cli::output::CommandError;
+
+/// Checks the custom objects that `steps` write, and the objects in the cluster whose CRD they replace.
+pub(super) fn check(
+    merge: &Merge,
+    steps: &[Step],
+    root: &Root,
+    cluster: &mut Cluster,
+    findings: &mut Findings,
+) -> Result<(), CommandError> {
+    let written = BTreeSet::from_iter(
+        steps
+            .iter()
+            .filter(|step| step.writes())
+            .map(|step| &step.key[..]),
+    );
+    for (definition, versions) in written_versions(merge, &written, root)? {
+        let value = match written.contains(&definition[..]) {
+            true => Some(value_of(merge, &definition)?),
+            // The check of the containers reports a CRD that is missing or cannot be read.
+            false => present_value(cluster, &definition),
+        };
+        if let Some(defined) = value.as_deref().and_then(defined_versions)
+            && let Some(version) = versions.difference(&defined).next()
+        {
+            findings.hazards.push(format!(
+                "{} lacks the version {} of objects that would be written, so every list of them would fail; put the CRD back \
+                 with --replace, or add that version to it first",
+                escape(&definition),
+                escape(version)
+            ));
+        }
+    }
+    for step in steps.iter().filter(|step| step.action == Action::Replace) {
+        if let Some(objects) = root.objects_defined_by(&step.key) {
+            let defined = defined_versions(&value_of(merge, &step.key)?);
+            let hazard = of_replacement(step, defined, &objects, &written, cluster);
+            findings.hazards.extend(hazard.unwrap_or_else(|error| {
+                Some(format!(
+                    "cannot check the objects under {}: {error}",
+                    escape(&objects)
+                ))
+            }));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the versions of the custom objects among `written`, by the key of their CRD.
+fn written_versions(
+    merge: &Merge,
+    written: &BTreeSet<&[u8]>,
+    root: &Root,
+) -> Result<BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>, CommandError> {
+    let mut versions = BTreeMap::<_, BTreeSet<_>>::new();
+    for key in written {
+        if let Some(definition) = root.definition_of(key) {
+            let version = version_of(&value_of(merge, key)?);
+            versions.entry(definition).or_default().extend(version);
+        }
+    }
+    Ok(versions)
+}
+
+/// Returns the hazard of replacing the CRD of `step` by one that has the versions `defined`. Its objects have the prefix `objects`.
+fn of_replacement(
+    step: &Step,
+    defined: Option<BTreeSet<Vec<u8>>>,
+    objects: &[u8],
+    written: &BTreeSet<&[u8]>,
+    cluster: &mut Cluster,
+) -> Result<Option<String>, CommandError> {
+    let definition = escape(&step.key);
+    // kube-apiserver deletes a terminating CRD's objects in one pass, and does not read the CRD again meanwhile. Once only marked
+    // objects are left, that pass has ended.
+    let is_unmarked = |value: &[u8]| Phase::of(value) != Phase::Terminating;
+    if step.present_phase == Some(Phase::Terminating) && cluster.has_value(objects, is_unmarked)? {
+        return Ok(Some(format!(
+            "{definition} is terminating, and kube-apiserver may go on deleting its objects; repeat the command once their \
+             number has stopped falling, or stop every kube-apiserver and add --force"
+        )));
+    }
+    let Some(defined) = defined else {
+        return Ok(None);
+    };
+    let stays_unreadable = |key: &[u8], value: &[u8]| {
+        !written.contains(key) && version_of(value).is_some_and(|version| !defined.contains(&version))
+    };
+    Ok(cluster.has_pair(objects, stays_unreadable)?.then(|| {
+        format!(
+            "the cluster has objects in a version that the old {definition} lacks, so every list of them would fail; keep the \
+             present CRD with --skip-existing"
+        )
+    }))
+}
+
+/// Returns the version of a custom object without its group, such as `v1`.
+fn version_of(value: &[u8]) -> Option<Vec<u8>> {
+    let Form::Plain(api_version) = Form::of(value) else {
+        return None;
+    };
+    api_version
+        .rsplit(|byte| *byte == b'/')
+        .next()
+        .map(<[u8]>::to_vec)
+}
+
+fn present_value(cluster: &mut Cluster, key: &[u8]) -> Option<Bytes> {
+    let record = cluster.get(vec![Bytes::copy_from_slice(key)]).ok()??.pop()??;
+    Some(record.slice_ref(KeyValue::decode(&record)?.value))
+}
