@@ -332,6 +332,29 @@ def a_restore_is_given_up_after_it_has_reached_most_machines() -> None:
     site.check(*site.machines)
 
 
+def a_restore_on_new_machines() -> None:
+    """The steps of "Restore on new machines" in docs/recovery.md."""
+    site = Site(4, 2)
+    old, new = site.machines[:2], site.machines[2:]
+    site.run("kelson cluster apply . --yes")
+    site.put("saved")
+    site.run("kelson snapshot save ~/backup.db")
+    for machine in old:
+        machine.power_off()
+    site.fails("kelson cluster apply . --yes", "the state of the cluster is unknown")
+    restore = "kelson cluster restore . ~/backup.db --yes --without m1,m2"
+    site.refuses(restore, "#restore-on-new-machines")
+    for machine in new:
+        site.run(f"kelson certs member . {machine.name}={machine.address}")
+    site.run(restore)
+    # The first removal still reports the other machine as missing.
+    site.fails("kelson cluster remove . m1 --yes", "m2 cannot be asked")
+    site.run("kelson cluster remove . m2 --yes")
+    site.put("later")
+    site.check(*new)
+    expect("nothing to change", site.run("kelson cluster apply . --yes"))
+
+
 def one_member_behind_a_jump_host() -> None:
     site = Site(2, 1)
     member, jump = site.machines
@@ -343,6 +366,8 @@ def one_member_behind_a_jump_host() -> None:
     pid = member.member_pid()
     expect("will pause", site.run("kelson cluster apply . --yes --set ETCD_LOG_LEVEL=warn"))
     assert member.member_pid() not in (0, pid)
+    tunnel, export = re.findall(r"`((?:ssh -fN|export ETCDCTL_ENDPOINTS).*?)`", (ROOT / "docs/production.md").read_text())
+    expect("Faults: 0", site.run(f"{tunnel} > /dev/null 2>&1; {export}; kelson put key value && kelson doctor"))
 
 
 def an_upgrade_from_the_last_release() -> None:
@@ -404,6 +429,7 @@ LONG = [
     expired_cas_are_replaced,
     a_rotation_waits_for_a_machine_that_is_down,
     a_restore_is_given_up_after_it_has_reached_most_machines,
+    a_restore_on_new_machines,
     two_runs_at_once,
     an_upgrade_from_the_last_release,
     five_members_with_a_witness_and_a_replica,

@@ -38,8 +38,26 @@ pub(super) fn text(world: &World, forecast: &Forecast) -> Vec<String> {
                 .to_owned(),
         );
     }
+    lines.extend(removal_while_serving(forecast));
     lines.extend(change_of_release(world, forecast));
     lines
+}
+
+/// Returns a warning if a member is removed while it serves, which fails the requests that it has in flight.
+fn removal_while_serving(forecast: &Forecast) -> Option<String> {
+    forecast.steps.iter().find_map(|(step, world)| {
+        let Step::RemoveMember(entry) = step else {
+            return None;
+        };
+        let serves_as_entry = |machine: &&Machine| {
+            machine.host().is_some_and(Host::is_serving)
+                && entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url))
+        };
+        let name = &world.machines.iter().find(serves_as_entry)?.name;
+        Some(format!(
+            "The quorum needs {name} until it is removed, so its requests in flight will fail. First take its endpoint away from the clients."
+        ))
+    })
 }
 
 /// Returns a warning if a machine gets another release than the members run.

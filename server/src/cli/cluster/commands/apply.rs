@@ -13,7 +13,7 @@ use crate::cli::flag::Flag;
 use crate::cli::output::CommandError;
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::environment;
-use crate::config::flags::quantity;
+use crate::config::flags::{self, quantity};
 
 #[rustfmt::skip]
 pub(super) const APPLY: Command = Command {
@@ -78,6 +78,13 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         .ok_or_else(|| {
             CommandError::syntax("--set takes NAME=VALUE, such as ETCD_QUOTA_BACKEND_BYTES=8GiB")
         })?;
+        if !value.is_empty()
+            && let Some(intended) = intended_variable(name)
+        {
+            return Err(CommandError::syntax(format!(
+                "{name} is no setting; did you mean {intended}?"
+            )));
+        }
         if name == "ETCD_INITIAL_CLUSTER_STATE" {
             return Err(CommandError::syntax(
                 "ETCD_INITIAL_CLUSTER_STATE records whether the cluster has run, and cannot be set",
@@ -96,6 +103,20 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         Restarts::ForReason,
         shared::consent(arguments)?,
     )
+}
+
+/// Returns the variable of a flag if `name` is that variable in the wrong case, or with a missing or mistyped prefix. A member would
+/// ignore such a name in silence, because `kelson.env` also holds variables for other programs.
+fn intended_variable(name: &str) -> Option<String> {
+    let upper = name.to_uppercase();
+    let rest = match upper.split_once('_') {
+        Some((prefix, rest)) if prefix == "KELSON" || strsim::damerau_levenshtein(prefix, "ETCD") <= 1 => {
+            rest
+        }
+        _ => &upper,
+    };
+    let (intended, flag) = (format!("ETCD_{rest}"), rest.to_lowercase().replace('_', "-"));
+    (intended != name && flags::all().any(|known| known.name == flag)).then_some(intended)
 }
 
 fn upgrade(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
@@ -178,4 +199,26 @@ fn push(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         },
     )
     .carry_out(directory, Consent::Given)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slip_in_the_prefix_of_a_setting_is_recognized_and_other_variables_are_not() {
+        for prefix in ["", "ECTD_", "ETC_", "etcd_", "KELSON_"] {
+            let intended = intended_variable(&format!("{prefix}QUOTA_BACKEND_BYTES"));
+            assert_eq!(intended.as_deref(), Some("ETCD_QUOTA_BACKEND_BYTES"), "{prefix}");
+        }
+        for name in [
+            "ETCD_QUOTA_BACKEND_BYTES",
+            "AWS_REGION",
+            "VAULT_NAME",
+            "FLAGS",
+            "https_proxy",
+        ] {
+            assert_eq!(intended_variable(name), None, "{name}");
+        }
+    }
 }

@@ -117,10 +117,11 @@ fn unknown_member(situation: &Situation<'_>) -> Option<String> {
         None => format!("run {}", situation.command("remove", entry.label())),
     };
     Some(format!(
-        "the cluster has the member {} at {}, and the directory lacks it. Use the current copy of the directory. To give that \
-         member up instead, {remedy}",
+        "the cluster has the member {} at {}, and the directory lacks it. Use the current copy of the directory. If you have \
+         interrupted the member's removal, and want to keep it, run {}. To give that member up instead, {remedy}",
         entry.label(),
-        entry.peer_urls.join(",")
+        entry.peer_urls.join(","),
+        situation.command("add", &format!("{}=ADDRESS", entry.label()))
     ))
 }
 

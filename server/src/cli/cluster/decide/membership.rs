@@ -1,8 +1,8 @@
 //! Removes and adds the members that the command line names, one at a time.
 
-use super::outcome;
 use super::quorum::{can_spare, majority, serving_without, voter_count};
 use super::situation::{Asked, Situation, Standing};
+use super::{outcome, restarts};
 use crate::cli::cluster::world::{Condition, Entry, Intent, Role, Step, Suffrage};
 
 /// Returns the next change of the membership that is safe now, or the step that clears a machine for it.
@@ -12,7 +12,7 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
         return Some(Step::SetAside(it.index));
     }
     if let Some(entry) = surplus(situation) {
-        return can_remove(situation, entry).then(|| removal(situation, entry));
+        return removal(situation, entry);
     }
     let has_left = |it: &Asked<'_>| it.machine.intent == Intent::Leave && it.host.is_in_use();
     if let Some(it) = situation.asked().find(has_left) {
@@ -25,20 +25,26 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
     })
 }
 
-/// Returns the next step of the removal of `entry`.
+/// Returns the next step of the removal of `entry`, if one is safe now.
 ///
 /// A member that is removed while it runs fails the requests that it has in flight. One that is stopped finishes them, and sends
-/// its clients elsewhere. So a serving member is stopped first, if the others are a quorum without it.
-fn removal(situation: &Situation<'_>, entry: &Entry) -> Step {
-    let stops_first = |it: &Asked<'_>| {
+/// its clients elsewhere. So a serving member is stopped first, if the others are a quorum without it. If they are not, the
+/// members that the run starts anyway may make them one.
+fn removal(situation: &Situation<'_>, entry: &Entry) -> Option<Step> {
+    if !can_remove(situation, entry) {
+        return None;
+    }
+    let serves_as_entry = |it: &Asked<'_>| {
         it.machine.intent == Intent::Leave
             && situation.entry(it.machine) == Some(entry)
             && it.host.is_serving()
-            && can_spare(situation, it.index)
     };
-    match situation.asked().find(stops_first) {
-        Some(it) => Step::Halt(it.index),
-        None => Step::RemoveMember(entry.clone()),
+    let others_are_coming =
+        || restarts::of_idle(situation).is_some() || restarts::wait_for_started(situation).is_some();
+    match situation.asked().find(serves_as_entry) {
+        Some(it) if can_spare(situation, it.index) => Some(Step::Halt(it.index)),
+        Some(_) if others_are_coming() => None,
+        _ => Some(Step::RemoveMember(entry.clone())),
     }
 }
 

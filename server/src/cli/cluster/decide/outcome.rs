@@ -30,6 +30,10 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
 /// Returns a line for each machine that the run was to change, and could not ask.
 pub(super) fn unreachable(situation: &Situation<'_>) -> Vec<String> {
     let line = |machine: &Machine| match &machine.reach {
+        // The cause is then likely the workstation's, and a replacement would need a quorum anyway.
+        Reach::Unreachable(cause) if machine.intent.is_managed() && situation.asked().next().is_none() => {
+            Some(format!("{} cannot be asked: {cause}", machine.name))
+        }
         Reach::Unreachable(cause) if machine.intent.is_managed() => Some(format!(
             "{} cannot be asked: {cause}. Run the command again once its machine is back. If that is lost, run {}",
             machine.name,
@@ -93,17 +97,35 @@ fn leftover(situation: &Situation<'_>, it: Asked<'_>) -> Option<String> {
 
 /// Returns the finding that no member serves, with its remedy.
 pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
+    if situation.asked().next().is_none() {
+        return "no machine can be asked, so the state of the cluster is unknown. Check that ssh reaches the addresses in \
+                cluster.env as its SSH_USER. If all machines are lost, see docs/recovery.md#restore-on-new-machines"
+            .to_owned();
+    }
     let remedy = match situation.wish.recovery {
         Some(_) => "delete unfinished.json in the directory, and run the command again".to_owned(),
         None => format!("run {}", situation.command("recover", "")),
     };
     let restart = restart_of_hung(situation)
+        .or_else(|| return_of_leaver(situation))
         .map(|advice| advice + ". ")
         .unwrap_or_default();
     format!(
         "no member serves: {}. {restart}If half of the voters or more are lost for good, {remedy}",
         absentees(situation)
     )
+}
+
+/// Returns the advice to take back a member that an unfinished removal has stopped, if there is one. The quorum may need its vote.
+fn return_of_leaver(situation: &Situation<'_>) -> Option<String> {
+    let is_leaver = |it: &Asked<'_>| {
+        it.machine.intent == Intent::Leave && !it.host.is_running() && it.host.identity().is_some()
+    };
+    let name = &situation.asked().find(is_leaver)?.machine.name;
+    Some(format!(
+        "{name} still has its data, so first take it back with {}",
+        situation.command("add", &format!("{name}=ADDRESS"))
+    ))
 }
 
 /// Returns the advice to restart the members that hang, if there are any. It loses nothing, so it precedes every other remedy.

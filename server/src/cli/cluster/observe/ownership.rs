@@ -28,7 +28,8 @@ pub(super) fn foreign(member: &Member, facts: &Facts, own_clusters: &BTreeSet<St
     if has_own_settings(member, facts) {
         let name = setting(facts, "ETCD_NAME").filter(|name| *name != member.name)?;
         Some(format!(
-            "{address} is the machine of the member {name}. Correct the address, or remove that member first"
+            "{address} has the data of the member {name}. Check the address. If {name} has since moved to another machine or been \
+             removed, discard that data as in docs/production.md#start-over"
         ))
     } else if has_own_data {
         None

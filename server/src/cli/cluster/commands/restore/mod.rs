@@ -56,7 +56,9 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         .cloned(),
     );
     if voters.is_empty() {
-        return Err(CommandError::syntax("--without leaves no voter"));
+        return Err(CommandError::syntax(
+            "--without leaves no voter. If all machines are lost, see docs/recovery.md#restore-on-new-machines",
+        ));
     }
     let (list, chosen_revision) = (initial_cluster(voters.iter()), arguments.number("new-revision")?);
     let is_same = |it: &Restore| {

@@ -228,6 +228,60 @@ fn members_that_do_not_serve_restart_first_and_the_leader_last() {
 }
 
 #[test]
+fn a_stopped_member_starts_before_a_removal_that_needs_its_vote() {
+    let mut operator = running(&[Voter; 4]);
+    operator.model.computers[2].running = None;
+    assert_eq!(operator.run(&Command::Remove(3)), FINISHED);
+    (operator.steps).retain(|step| matches!(step, Step::Start(_) | Step::Halt(_) | Step::RemoveMember(_)));
+    assert!(
+        matches!(
+            operator.steps[..],
+            [Step::Start(2), Step::Halt(3), Step::RemoveMember(_)]
+        ),
+        "{:?}",
+        operator.steps
+    );
+}
+
+#[test]
+fn the_plan_warns_only_of_a_member_that_is_removed_while_it_serves() {
+    for (voters, warns) in [(2, true), (3, false)] {
+        let operator = running(&vec![Voter; voters]);
+        let intents =
+            Vec::from_iter((0..voters).map(|it| (it, if it == 0 { Intent::Leave } else { Intent::Keep })));
+        let (wish, memory) = (Wish::default(), Memory::default());
+        let world = operator.model.observe(&intents, &memory);
+        let text = plan::text(&world, &Forecast::of(&world, &wish, &memory)).join("\n");
+        assert_eq!(text.contains("requests in flight will fail"), warns, "{text}");
+    }
+}
+
+#[test]
+fn a_member_whose_removal_was_interrupted_can_be_taken_back_for_the_quorum() {
+    let mut operator = running(&[Voter; 3]);
+    let ending = operator.run_with(&Command::Remove(2), |model| model.computers[2].running.is_some());
+    assert_eq!(ending, Ending::Interrupted);
+    let advises_add = |ending: Ending| format!("{ending:?}").contains("'kelson cluster add DIR m2=ADDRESS'");
+    assert!(advises_add(operator.run(&APPLY)));
+    strike(&mut operator.model, 1, Fault::Off);
+    (0..4).for_each(|_| operator.model.tick());
+    assert!(advises_add(operator.run(&Command::Remove(2))));
+    operator.run(&Command::Add(2));
+    assert!(operator.model.serves(0) && operator.model.serves(2));
+}
+
+#[test]
+fn a_workstation_that_reaches_no_machine_is_advised_no_recovery() {
+    let mut operator = running(&[Voter; 3]);
+    (0..3).for_each(|machine| strike(&mut operator.model, machine, Fault::NoLogin));
+    let advice = format!("{:?}", operator.run(&APPLY));
+    assert!(
+        advice.contains("SSH_USER") && !advice.contains("kelson cluster re"),
+        "{advice}"
+    );
+}
+
+#[test]
 fn a_restart_that_would_cost_the_quorum_is_refused_before_any_change() {
     for faults in [[Fault::None, Fault::None, Fault::Off], [Fault::Mute; 3]] {
         let mut operator = running(&[Voter; 3]);
