@@ -411,13 +411,11 @@ async fn serve_http<G: Grpc>(
             site.answer(&context, request).map(Ok::<_, Infallible>)
         }
     });
-    let stream = TokioIo::new(InboundFilter::new(HangupDetector::new(
-        CoalescingWriter::new(stream),
-        read,
-    )));
+    let (stream, flusher) = CoalescingWriter::new(stream, is_http2);
+    let stream = TokioIo::new(InboundFilter::new(HangupDetector::new(stream, read)));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let (ended, left_open) = tokio::select! {
-        ended = connection.as_mut() => (Some(ended), None),
+        ended = flusher.run(connection.as_mut()) => (Some(ended), None),
         () = stop.drain.cancelled() => (None, None),
         Some(left_open) = OptionFuture::from(goaway) => (None, Some(left_open)),
     };
@@ -427,7 +425,7 @@ async fn serve_http<G: Grpc>(
         None => {
             connection.as_mut().graceful_shutdown();
             tokio::select! {
-                ended = connection => ended,
+                ended = flusher.run(connection) => ended,
                 () = stop.cut.cancelled() => return,
             }
         }

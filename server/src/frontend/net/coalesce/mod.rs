@@ -1,55 +1,123 @@
-//! Write coalescing for HTTP/2 connections: one `write` per response.
+//! Write coalescing for client connections: one `write` for each HTTP/2 response of up to 16 KiB.
 //!
-//! On a socket with vectored I/O, h2 flushes after every DATA frame of 256 bytes or more, so the trailers
-//! cost a second system call, packet and client wakeup. Without vectored I/O it buffers frames under 1 KiB,
-//! but writes a larger frame's header separately. [`CoalescingWriter`] rejoins that header and its payload
-//! without copying the payload. Both thresholds are internal to h2: check them when upgrading it.
+//! h2 flushes after every DATA frame of 1 KiB or more, so the trailers would cost a second system call, packet and client wakeup.
+//! Most Kubernetes objects are that large. [`CoalescingWriter`] therefore buffers what h2 writes, and ignores its flushes.
+//! [`Flusher`] writes the buffer whenever the connection has nothing more to do. No response waits for a timer.
 //!
-//! It also delays PING acks so that they share a write with the next response. Go clients ping once per round
+//! PING acks are delayed, so that they share a write with the next response. Go clients ping once per round
 //! trip to estimate the bandwidth-delay product, so the acks would otherwise be half of all writes.
-//!
-//! Both measures together raise the throughput of gets by 17%, and lower their CPU time by 24%.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Longer writes go out at once. h2 gathers as much.
-const HELD_BYTES_MAX: usize = 16 * 1024;
-/// How long the answer to a ping waits for company: longer than most replies take, and nothing to a client that looks whether its server
-/// lives.
+/// The most bytes that are buffered: a DATA frame of 16 KiB, with room for the frames around it. A write that does not fit
+/// is sent together with the buffer, so a long response takes one system call for every two frames.
+const HELD_BYTES_MAX: usize = 20 * 1024;
+/// How long a PING ack waits for a response. It is longer than most responses take, and far below any keepalive timeout.
 const PONG_HELD_MAX: Duration = Duration::from_millis(10);
-/// What the answer to a ping begins with (RFC 9113, 6.7): its length, type, flag ACK, and the connection as a whole.
+/// The frame header of a PING ack (RFC 9113, section 6.7): its length, its type, the flag ACK, and stream 0.
 const PONG_HEADER: [u8; 9] = [0, 0, 8, 6, 1, 0, 0, 0, 0];
 const PONG_BYTES: usize = PONG_HEADER.len() + 8;
 
-/// A stream that holds a short write until the next one or a flush.
+/// A stream that buffers short writes. It is the end that the HTTP server uses.
 #[derive(Debug)]
 pub(crate) struct CoalescingWriter<S> {
+    buffered: Arc<Mutex<Buffered<S>>>,
+    /// Whether flushes are left to the [`Flusher`].
+    defers_flushes: bool,
+}
+
+/// Flushes a [`CoalescingWriter`] that the HTTP server owns. Both are used by one task, so their lock is never contended.
+#[derive(Debug)]
+pub(crate) struct Flusher<S>(Option<Arc<Mutex<Buffered<S>>>>);
+
+/// A stream, and the bytes that have not been written to it yet.
+#[derive(Debug)]
+struct Buffered<S> {
     stream: S,
     held: Vec<u8>,
-    /// Ends when a lone answer to a ping has waited long enough; none before the first.
+    /// Fires when a lone PING ack has waited long enough. It is created for the first one.
     pong_due: Option<Pin<Box<Sleep>>>,
-    /// Whether one waits.
+    /// Whether `pong_due` has been set for the ack in `held`.
     holds_pong: bool,
 }
 
 impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
-    /// Wraps a stream.
-    pub(crate) fn new(stream: S) -> Self {
-        Self {
+    /// Wraps `stream`. The connection that uses the writer must be run by [`Flusher::run`].
+    ///
+    /// Only HTTP/2 defers its flushes, because an HTTP/1.1 connection can pass its stream on to a WebSocket.
+    pub(crate) fn new(stream: S, is_http2: bool) -> (Self, Flusher<S>) {
+        let buffered = Arc::new(Mutex::new(Buffered {
             stream,
             held: Vec::new(),
             pong_due: None,
             holds_pong: false,
+        }));
+        let flusher = Flusher(is_http2.then(|| buffered.clone()));
+        let writer = Self {
+            buffered,
+            defers_flushes: is_http2,
+        };
+        (writer, flusher)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Flusher<S> {
+    /// Polls `connection` to its end, and flushes after each poll. A failed flush ends it. The future is cancel safe.
+    pub(crate) async fn run<E: From<io::Error>>(
+        &self,
+        mut connection: Pin<&mut impl Future<Output = Result<(), E>>>,
+    ) -> Result<(), E> {
+        poll_fn(|cx| {
+            let polled = connection.as_mut().poll(cx);
+            // A connection that has ended in order has shut the stream down, which writes the buffer.
+            if polled.is_pending()
+                && let Some(buffered) = &self.0
+            {
+                ready!(buffered.lock().poll_flush(cx))?;
+            }
+            polled
+        })
+        .await
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Buffered<S> {
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if self.held.len() + bytes.len() <= HELD_BYTES_MAX {
+            self.held.extend_from_slice(bytes);
+            return Poll::Ready(Ok(bytes.len()));
         }
+        // TLS has a buffer of its own. Were that filled too, a small response would queue behind more of a long one.
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        let written = ready!(self.poll_held(cx, bytes))?;
+        if written > 0 {
+            return Poll::Ready(Ok(written));
+        }
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
-    /// Writes what is held and `bytes` after it. Returns how many of `bytes` went out with it, once all that is held has.
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.may_wait(cx) {
+            ready!(self.poll_held(cx, &[]))?;
+        }
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_held(cx, &[]))?;
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    /// Writes all of the buffer, and offers `bytes` in the same system calls. Returns how many of `bytes` were written.
     fn poll_held(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.holds_pong = false;
         while !self.held.is_empty() {
@@ -72,7 +140,7 @@ impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
         Poll::Ready(Ok(0))
     }
 
-    /// Whether there is nothing but the answer to a ping to write, and still time for it to go out with a reply.
+    /// Whether the buffer holds only a PING ack, which may still wait for a response. The task is woken when that time ends.
     fn may_wait(&mut self, cx: &mut Context<'_>) -> bool {
         if self.held.len() != PONG_BYTES || !self.held.starts_with(&PONG_HEADER) {
             return false;
@@ -89,39 +157,29 @@ impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.held.is_empty() && bytes.len() <= HELD_BYTES_MAX {
-            self.held.extend_from_slice(bytes);
-            return Poll::Ready(Ok(bytes.len()));
-        }
-        let written = ready!(self.poll_held(cx, bytes))?;
-        if written > 0 {
-            return Poll::Ready(Ok(written));
-        }
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.buffered.lock().poll_write(cx, bytes)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.may_wait(cx) {
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.defers_flushes {
             return Poll::Ready(Ok(()));
         }
-        ready!(self.poll_held(cx, &[]))?;
-        Pin::new(&mut self.stream).poll_flush(cx)
+        self.buffered.lock().poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_held(cx, &[]))?;
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.buffered.lock().poll_shutdown(cx)
     }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for CoalescingWriter<S> {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        Pin::new(&mut self.buffered.lock().stream).poll_read(cx, buffer)
     }
 }
 

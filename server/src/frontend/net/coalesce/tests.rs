@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::ready;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -81,7 +82,8 @@ async fn answered(sent: &[u8], body_bytes: usize) -> Vec<usize> {
         writes: writes.clone(),
     };
     let builder = Builder::new(TokioExecutor::new());
-    let connection = builder.serve_connection(TokioIo::new(CoalescingWriter::new(noted)), service);
+    let (writer, flusher) = CoalescingWriter::new(noted, true);
+    let connection = pin!(builder.serve_connection(TokioIo::new(writer), service));
     let ask = async {
         for bytes in [OPENING, sent] {
             writes.lock().expect("nobody panics in it").clear();
@@ -92,17 +94,16 @@ async fn answered(sent: &[u8], body_bytes: usize) -> Vec<usize> {
         }
     };
     tokio::select! {
-        _ = connection => {}
+        _ = flusher.run(connection) => {}
         () = ask => {}
     }
     let writes = writes.lock().expect("nobody panics in it");
     writes.clone()
 }
 
-/// Gets of values of 256 B took a third more CPU of members, as each reply was two packets.
 #[tokio::test(start_paused = true)]
 async fn a_short_reply_is_one_write() {
-    for body_bytes in [0, 10, 300, 1000] {
+    for body_bytes in [0, 10, 300, 1000, 1024, 5000, 16 * 1024] {
         let writes = answered(GET, body_bytes).await;
         assert_eq!(writes.len(), 1, "{body_bytes} B: {writes:?}");
     }
@@ -110,9 +111,40 @@ async fn a_short_reply_is_one_write() {
 
 #[tokio::test(start_paused = true)]
 async fn a_long_frame_goes_out_with_its_header() {
-    let writes = answered(GET, 5000).await;
+    let writes = answered(GET, 3 * 16 * 1024).await;
     assert_eq!(writes.len(), 2, "{writes:?}");
-    assert!(writes[0] > 5000, "{writes:?}");
+    assert!(writes[0] > 2 * 16 * 1024 && writes[1] > 16 * 1024, "{writes:?}");
+}
+
+/// Returns a connection that writes `bytes`, flushes them, and then has nothing to do.
+async fn write_and_idle(mut writer: CoalescingWriter<DuplexStream>, bytes: &[u8]) -> io::Result<()> {
+    writer.write_all(bytes).await?;
+    writer.flush().await?;
+    std::future::pending().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_connection_finishes_a_flush_that_the_socket_has_delayed() {
+    for is_http2 in [true, false] {
+        let (mut client, stream) = tokio::io::duplex(100);
+        let (writer, flusher) = CoalescingWriter::new(stream, is_http2);
+        let (connection, mut received) = (pin!(write_and_idle(writer, &[7; 5000])), [0; 5000]);
+        tokio::select! {
+            ended = flusher.run(connection) => panic!("{ended:?}"),
+            read = timeout(Duration::from_secs(1), client.read_exact(&mut received)) => read.unwrap().unwrap(),
+        };
+        assert_eq!(received, [7; 5000]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_flush_ends_the_connection() {
+    let (client, stream) = tokio::io::duplex(100);
+    drop(client);
+    let (writer, flusher) = CoalescingWriter::new(stream, true);
+    let connection = pin!(write_and_idle(writer, b"lost"));
+    let ended = timeout(Duration::from_secs(1), flusher.run(connection)).await;
+    assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::BrokenPipe);
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,8 +157,8 @@ async fn the_answer_to_a_ping_goes_out_with_the_next_reply_or_soon() {
 #[tokio::test]
 async fn bytes_arrive_in_order_through_a_narrow_stream() {
     let (mut client, stream) = tokio::io::duplex(777);
-    let mut writer = CoalescingWriter::new(stream);
-    let lengths = [1, 9, 16_384, 9, 5000, 20_000, 300, 16_385, 2, 3, 4];
+    let (mut writer, _flusher) = CoalescingWriter::new(stream, true);
+    let lengths = [1, 9, 16_384, 9, 5000, 20_000, 30_000, 300, 16_385, 2, 3, 4];
     let sent: Vec<u8> = (0..lengths.iter().sum::<usize>())
         .map(|index| (index % 251) as u8)
         .collect();
