@@ -34,7 +34,7 @@ use crate::backup::schedule::BackupMetrics;
 use crate::base::blocking::spawn_blocking;
 use crate::lease::LeaseKeeper;
 use crate::rpc::errors::ClientError;
-use crate::rpc::fairness::Fairness;
+use crate::rpc::fairness::{Fairness, Permit, Slots};
 use crate::rpc::grpc::metrics::GrpcMeters;
 use crate::rpc::response_budget::{LONG_READS_MAX, Reservation, ResponseBudget};
 use crate::security::auth::Authenticator;
@@ -47,7 +47,7 @@ const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 /// The largest accepted request is this much smaller than `max_request_bytes`.
 const COMMAND_OVERHEAD_BYTES: usize = 18;
 
-/// Number of long lists that may each hold a window of records in memory, which bounds what slow clients can take. The
+/// Number of long lists that may each hold large windows of records in memory, which bounds what slow clients can take. The
 /// others read one chunk at a time, at a higher cost.
 const WINDOWS_MAX: usize = 3;
 
@@ -383,7 +383,15 @@ impl ServiceContext {
         }
     }
 
-    /// Returns a permit to hold a window of a long list in memory, or `None` if [`WINDOWS_MAX`] are taken.
+    /// Returns a permit for a long read that no caller waits for yet, if one is free. Such a read must not queue, because a
+    /// client that has stopped reading would be given the permit, and would never use it.
+    pub(super) fn try_long_read(&self) -> Option<Permit<Slots>> {
+        let permit = self.shared.fairness.long_reads.try_enter(LONG_READ_COST_BYTES)?;
+        self.flow().add_load(LONG_READ_COST_BYTES);
+        Some(permit)
+    }
+
+    /// Returns a permit to hold the windows of a long list in memory, or `None` if [`WINDOWS_MAX`] are taken.
     pub(super) fn window(&self) -> Option<OwnedSemaphorePermit> {
         self.shared.windows.clone().try_acquire_owned().ok()
     }

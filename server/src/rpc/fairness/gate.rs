@@ -102,12 +102,7 @@ impl<C: Capacity> Gate<C> {
     ) -> Result<Permit<C>, ClientError> {
         let ticket = {
             let mut state = self.0.lock();
-            if state.waiting.is_empty() && state.capacity.try_take(cost) {
-                let permit = self.permit(cost);
-                if state.admitted == 0 {
-                    state.progressed = permit.began;
-                }
-                state.admitted += 1;
+            if let Some(permit) = self.admit_at_once(&mut state, cost) {
                 return Ok(permit);
             }
             let (admit, mut admitted) = oneshot::channel();
@@ -125,6 +120,23 @@ impl<C: Capacity> Gate<C> {
         };
         // Boxed, so that the future of a request that does not wait stays small.
         Box::pin(self.wait(ticket, waiter, patience)).await
+    }
+
+    /// Admits optional work that takes `cost` of the capacity, if that is free and no request waits for it.
+    pub(crate) fn try_enter(&self, cost: u64) -> Option<Permit<C>> {
+        self.admit_at_once(&mut self.0.lock(), cost)
+    }
+
+    fn admit_at_once(&self, state: &mut State<C>, cost: u64) -> Option<Permit<C>> {
+        if !state.waiting.is_empty() || !state.capacity.try_take(cost) {
+            return None;
+        }
+        let permit = self.permit(cost);
+        if state.admitted == 0 {
+            state.progressed = permit.began;
+        }
+        state.admitted += 1;
+        Some(permit)
     }
 
     async fn wait(

@@ -46,9 +46,14 @@ impl RepeatedField {
         self.partial.is_empty() && self.elements.as_slice().is_empty()
     }
 
-    /// Appends to `chunk` until it has [`CHUNK_BYTES`] or the field ends.
-    pub(crate) fn fill(&mut self, chunk: &mut BytesMut) {
-        self.fill_up_to(chunk, CHUNK_BYTES, usize::MAX);
+    /// Appends to `chunk` until it has [`CHUNK_BYTES`] or the field ends. With `may_share`, it also stops at an element that
+    /// would fill a chunk by itself. That element's content is returned without a copy, and must be sent right after `chunk`.
+    pub(crate) fn fill(&mut self, chunk: &mut BytesMut, may_share: bool) -> Option<Bytes> {
+        self.fill_up_to(
+            chunk,
+            CHUNK_BYTES,
+            if may_share { CHUNK_BYTES } else { usize::MAX },
+        )
     }
 
     /// Appends to `chunk` until it has `chunk_bytes`, the field ends, or a large element is next. That element's content is
@@ -104,19 +109,24 @@ mod tests {
             .iter()
             .map(|bytes| vec![*bytes as u8; *bytes].into())
             .collect();
-        let mut field = RepeatedField::new(2, kvs.clone());
-        let mut message = Vec::new();
-        while !field.is_empty() {
-            let mut chunk = BytesMut::new();
-            field.fill(&mut chunk);
-            assert!(chunk.len() <= CHUNK_BYTES + FIELD_PREFIX_BYTES_MAX);
-            assert!(chunk.len() >= CHUNK_BYTES || field.is_empty());
-            message.extend_from_slice(&chunk);
-        }
         let expected = pb::RangeResponse {
-            kvs,
+            kvs: kvs.clone(),
             ..Default::default()
         };
-        assert!(message == expected.encode_to_vec());
+        for may_share in [false, true] {
+            let mut field = RepeatedField::new(2, kvs.clone());
+            let (mut message, mut shared_bytes) = (Vec::new(), 0);
+            while !field.is_empty() {
+                let mut chunk = BytesMut::new();
+                let shared = field.fill(&mut chunk, may_share).unwrap_or_default();
+                assert!(chunk.len() <= CHUNK_BYTES + FIELD_PREFIX_BYTES_MAX);
+                assert!(chunk.len() >= CHUNK_BYTES || field.is_empty() || !shared.is_empty());
+                shared_bytes += shared.len();
+                message.extend_from_slice(&chunk);
+                message.extend_from_slice(&shared);
+            }
+            assert!(message == expected.encode_to_vec());
+            assert_eq!(shared_bytes, if may_share { CHUNK_BYTES + (1 << 20) } else { 0 });
+        }
     }
 }

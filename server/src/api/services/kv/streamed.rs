@@ -26,6 +26,10 @@ use crate::rpc::response_budget::Reservation;
 /// straddle both ends of it, and one that waits for capacity.
 const IN_FLIGHT_BYTES: usize = SEND_BUFFER_BYTES + 3 * CHUNK_BYTES;
 
+/// Records that the HTTP/2 layer can keep alive if they are sent from their own buffers: the two that straddle the ends of its
+/// send buffer, and one that waits for capacity.
+const SHARED_IN_FLIGHT: usize = 3;
+
 /// Entries that a sort pass selects when memory is short. Fewer entries mean more passes over the range.
 pub(super) const SORT_ENTRIES_MIN: usize = 8192;
 
@@ -102,7 +106,7 @@ impl Plan {
     }
 
     /// Returns the message as a stream. `reservation` must have [`Plan::memory_bytes`]; it grows if memory is
-    /// plentiful and that saves sort passes.
+    /// plentiful and that saves sort passes, or copies of large records.
     pub(crate) fn start(self, context: &Arc<ServiceContext>, reservation: &mut Reservation) -> LongReply {
         kelson_storage::cover!("response_streamed");
         let sorted = self.parts.iter().filter_map(|part| match part {
@@ -117,9 +121,13 @@ impl Plan {
         if more_entries > 0 && !reservation.try_add_spare(more_entries * SortLimits::ENTRY_BYTES) {
             limits = SortLimits::new(SORT_ENTRIES_MIN, scratch_bytes);
         }
+        let largest_record = self.largest_record();
         let writer = Writer {
             context: context.clone(),
             limits,
+            may_share: largest_record >= CHUNK_BYTES
+                && reservation.try_add_spare(SHARED_IN_FLIGHT * largest_record),
+            shared: None,
             parts: self.parts.into_iter(),
             read: None,
             field: RepeatedField::default(),
@@ -134,6 +142,15 @@ impl Plan {
             pieces: chunks.boxed(),
         }
     }
+
+    /// Returns the size of the largest record, in bytes.
+    fn largest_record(&self) -> usize {
+        let sizes = self.parts.iter().map(|part| match part {
+            Part::Records(_, read) => read.size.largest_record,
+            Part::Encoded(_) => 0,
+        });
+        sizes.max().unwrap_or(0)
+    }
 }
 
 fn sort_entries(read: &Measured) -> usize {
@@ -144,6 +161,10 @@ fn sort_entries(read: &Measured) -> usize {
 struct Writer {
     context: Arc<ServiceContext>,
     limits: SortLimits,
+    /// Whether the reservation allows large records to be sent from their own buffers.
+    may_share: bool,
+    /// Such a record, if it is the next chunk.
+    shared: Option<Bytes>,
     parts: std::vec::IntoIter<Part>,
     /// The read in progress, and the number of the field that its records go into.
     read: Option<(u32, Windows)>,
@@ -157,15 +178,31 @@ struct Writer {
 
 impl Writer {
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
-        let mut chunk = BytesMut::with_capacity(self.left.min(CHUNK_BYTES + FIELD_PREFIX_BYTES_MAX));
-        while chunk.len() < CHUNK_BYTES && (!self.field.is_empty() || self.advance().await?) {
-            self.field.fill(&mut chunk);
-        }
+        let chunk = match self.shared.take() {
+            Some(shared) => shared,
+            None => self.encode_chunk().await?,
+        };
         if chunk.len() > self.left || (chunk.is_empty() && self.left > 0) {
             return Err(windows::differs_from_measurement());
         }
         self.left -= chunk.len();
-        Ok((!chunk.is_empty()).then(|| chunk.freeze()))
+        Ok((!chunk.is_empty()).then_some(chunk))
+    }
+
+    /// Encodes up to the end of a chunk, or up to a record that is shared. The result is empty only at the end of the message.
+    async fn encode_chunk(&mut self) -> Result<Bytes, ClientError> {
+        let mut chunk = BytesMut::with_capacity(self.left.min(CHUNK_BYTES + FIELD_PREFIX_BYTES_MAX));
+        while chunk.len() < CHUNK_BYTES && (!self.field.is_empty() || self.advance().await?) {
+            match self.field.fill(&mut chunk, self.may_share) {
+                Some(shared) if chunk.is_empty() => return Ok(shared),
+                Some(shared) => {
+                    self.shared = Some(shared);
+                    break;
+                }
+                None => {}
+            }
+        }
+        Ok(chunk.freeze())
     }
 
     /// Loads the next window or part into `field`. Returns false at the end of the message.

@@ -1,20 +1,31 @@
 //! [`Windows`]: the records of one range, read a bounded window at a time and off the runtime.
+//!
+//! If memory is plentiful, the next window is read while the current one is sent.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use kelson_storage::mvcc::range::{RangeSize, SortLimits};
 use kelson_storage::store::{RangeCursor, RangeQuery, ReadError};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinError;
 
 use super::INLINE_KEYS_MAX;
 use crate::api::services::ServiceContext;
+use crate::base::blocking::spawn_blocking;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::response_budget::Reservation;
 
 /// Bytes of a large window. The more records one lookup has, the more of them share a page of the database: of a
 /// million records of 300 B, each takes 0.95 of a page with 2 MiB and 0.85 with 8 MiB.
 ///
-/// The cost is memory: with 8 MiB, a RangeStream makes the member grow by 35 MiB.
-const LARGE_WINDOW_BYTES: usize = 6 * 1024 * 1024;
+/// The cost is memory, since a list holds two of them: the one that it sends, and the one that it reads ahead.
+const LARGE_WINDOW_BYTES: usize = 3 * 1024 * 1024;
+
+/// Bytes of the first large window, if more follow. It is smaller, because nothing is sent while it is read.
+const FIRST_WINDOW_BYTES: usize = 1024 * 1024;
 
 /// Bytes of memory that a record takes in a window, in addition to its encoding.
 const RECORD_OVERHEAD_BYTES: u64 = 72;
@@ -107,26 +118,64 @@ pub(super) fn differs_from_measurement() -> ClientError {
 
 /// The unread rest of a result.
 pub(super) struct Windows {
-    /// `None` while a read is in progress, and after it has failed or was cancelled.
-    cursor: Option<RangeCursor>,
+    /// `None` after a read has failed or was cancelled.
+    source: Option<Source>,
     limits: SortLimits,
-    total_bytes: usize,
+    size: RangeSize,
+    /// The records that [`Windows::next`] has not returned.
     records_left: u64,
-    is_at_start: bool,
     /// Covers the current window if it is a large one.
-    large: Option<(OwnedSemaphorePermit, Reservation)>,
+    current: Option<WindowMemory>,
+}
+
+/// Where the next window comes from.
+enum Source {
+    /// It has yet to be read, from this position.
+    Cursor(RangeCursor),
+    /// It is being read, or has been, on the blocking pool.
+    ReadAhead(BoxFuture<'static, Result<Result<Window, ReadError>, JoinError>>),
+}
+
+/// The result of one read.
+struct Window {
+    records: Vec<Bytes>,
+    /// The position behind `records`.
+    cursor: RangeCursor,
+    /// `None` if the caller's own reservation covers `records`.
+    memory: Option<WindowMemory>,
+}
+
+/// What a large window takes of the member's limits.
+struct WindowMemory {
+    /// The windows of one list share a permit.
+    permit: Arc<OwnedSemaphorePermit>,
+    _reservation: Reservation,
+}
+
+impl Window {
+    fn read(
+        mut cursor: RangeCursor,
+        bytes: usize,
+        limits: SortLimits,
+        memory: Option<WindowMemory>,
+    ) -> Result<Self, ReadError> {
+        Ok(Self {
+            records: cursor.next_batch(bytes, limits)?,
+            cursor,
+            memory,
+        })
+    }
 }
 
 impl Windows {
     /// Starts at the first record of `query`, whose result has `size`.
     pub(crate) fn new(query: &RangeQuery, size: RangeSize, limits: SortLimits) -> Self {
         Self {
-            cursor: Some(query.cursor()),
+            source: Some(Source::Cursor(query.cursor())),
             limits,
-            total_bytes: total_bytes(&size),
+            size,
             records_left: size.records,
-            is_at_start: true,
-            large: None,
+            current: None,
         }
     }
 
@@ -136,43 +185,95 @@ impl Windows {
     }
 
     /// Returns the next window; it is empty at the end. The caller has dropped the previous one and has reserved
-    /// [`memory_bytes`] for `window_bytes`. The window is larger if memory is plentiful.
+    /// [`memory_bytes`] for `window_bytes`. The window has another size if memory is plentiful.
     pub(crate) async fn next(
         &mut self,
         context: &ServiceContext,
         window_bytes: usize,
     ) -> Result<Vec<Bytes>, ClientError> {
-        self.large = None;
-        let (Some(cursor), false) = (self.cursor.take(), self.is_finished()) else {
-            return Ok(Vec::new());
+        self.current = None;
+        let window = match self.source.take() {
+            Some(Source::Cursor(cursor)) if !self.is_finished() => {
+                self.read_now(context, cursor, window_bytes).await?
+            }
+            Some(Source::ReadAhead(reading)) => {
+                // The pool fails only while the runtime shuts down.
+                let read = reading.await.map_err(|_| ClientError::Stopped)?;
+                read.map_err(|error| context.read_failed(error))?
+            }
+            _ => return Ok(Vec::new()),
         };
-        let large_bytes = self.total_bytes.min(LARGE_WINDOW_BYTES);
-        if large_bytes > window_bytes {
-            self.large = context
-                .window()
-                .and_then(|permit| Some((permit, context.budget.try_reserve_spare(large_bytes)?)));
+        if window.records.is_empty() {
+            return Err(differs_from_measurement());
         }
-        let bytes = if self.large.is_some() {
+        self.records_left = self.records_left.saturating_sub(window.records.len() as u64);
+        self.current = window.memory;
+        self.source = Some(self.read_ahead(context, window.cursor));
+        Ok(window.records)
+    }
+
+    /// Reads the window that the caller waits for.
+    async fn read_now(
+        &mut self,
+        context: &ServiceContext,
+        cursor: RangeCursor,
+        window_bytes: usize,
+    ) -> Result<Window, ClientError> {
+        let (query, limits, total_bytes) = (cursor.query().clone(), self.limits, total_bytes(&self.size));
+        let is_first = self.records_left == self.size.records;
+        if is_first && total_bytes <= INLINE_BYTES_MAX && scans_few_keys(&query) {
+            // A short read may be repeated, so it needs a new cursor each time.
+            let read = move || Window::read(query.cursor(), window_bytes, limits, None);
+            return context.short_read(read).await;
+        }
+        let large_bytes = if is_first && total_bytes > LARGE_WINDOW_BYTES {
+            FIRST_WINDOW_BYTES
+        } else {
+            total_bytes.min(LARGE_WINDOW_BYTES)
+        };
+        let memory = (large_bytes > window_bytes)
+            .then(|| self.reserve(context, large_bytes))
+            .flatten();
+        let bytes = if memory.is_some() {
             large_bytes
         } else {
             window_bytes
         };
-        let (query, limits) = (cursor.query().clone(), self.limits);
-        // A short read may be repeated, so it needs a new cursor each time.
-        let is_short = std::mem::take(&mut self.is_at_start)
-            && self.total_bytes <= INLINE_BYTES_MAX
-            && scans_few_keys(&query);
-        let read = move |mut cursor: RangeCursor| Ok((cursor.next_batch(bytes, limits)?, cursor));
-        let (records, cursor) = if is_short {
-            context.short_read(move || read(query.cursor())).await?
-        } else {
-            long_read(context, &query, move || read(cursor)).await?
-        };
-        if records.is_empty() {
-            return Err(differs_from_measurement());
+        long_read(context, &query, move || {
+            Window::read(cursor, bytes, limits, memory)
+        })
+        .await
+    }
+
+    /// Starts to read the window behind `cursor`, if that takes no memory or thread for which another request waits.
+    fn read_ahead(&self, context: &ServiceContext, cursor: RangeCursor) -> Source {
+        // A sort would also have to wait for scratch memory.
+        if self.is_finished() || cursor.query().is_sorted() {
+            return Source::Cursor(cursor);
         }
-        self.cursor = Some(cursor);
-        self.records_left = self.records_left.saturating_sub(records.len() as u64);
-        Ok(records)
+        let Some(memory) = self.reserve(context, LARGE_WINDOW_BYTES.max(self.size.largest_record)) else {
+            return Source::Cursor(cursor);
+        };
+        let Some(permit) = context.try_long_read() else {
+            return Source::Cursor(cursor);
+        };
+        let limits = self.limits;
+        let reading = spawn_blocking(move || {
+            let _permit = permit;
+            Window::read(cursor, LARGE_WINDOW_BYTES, limits, Some(memory))
+        });
+        Source::ReadAhead(reading.boxed())
+    }
+
+    /// Reserves `bytes` for a large window, if memory is plentiful and few other lists have such windows.
+    fn reserve(&self, context: &ServiceContext, bytes: usize) -> Option<WindowMemory> {
+        let permit = match &self.current {
+            Some(current) => current.permit.clone(),
+            None => Arc::new(context.window()?),
+        };
+        Some(WindowMemory {
+            permit,
+            _reservation: context.budget.try_reserve_spare(bytes)?,
+        })
     }
 }
