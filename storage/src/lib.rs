@@ -15,8 +15,8 @@
 //!
 //! | Modules | Role |
 //! |---|---|
-//! | [`etcd`] | Export to and import from etcd's database; etcd's WAL |
-//! | [`store`], [`snapshot`] | The state machine; a checkpoint as a stream of frames |
+//! | [`etcd`], [`snapshot`] | Export to and import from etcd's database, and etcd's WAL; a checkpoint as a stream of frames |
+//! | [`store`] | The state machine |
 //! | [`mvcc`], [`auth`] | In-memory key index, version history and range reads; users, roles and permissions |
 //! | [`tables`], [`wal`], [`bbolt`], [`archive`] | The checkpoint database, on redb; the Raft log; the file format of etcd's database; the records of the continuous archive |
 //! | [`command`], [`disk`] | Replicated commands and their encoding; the file system interface |

@@ -24,6 +24,7 @@ use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::mutant;
+use kelson_storage::store::StoreReader;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -60,6 +61,7 @@ pub(crate) struct PeerService {
     pub(crate) reads: Arc<LeaderReads>,
     pub(crate) waiting_peers: Arc<WaitingPeers>,
     pub(crate) leader_service: LeaderServiceSlot,
+    pub(crate) store: StoreReader,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) executor: Executor,
     /// The directory in which received snapshots are assembled.

@@ -10,7 +10,7 @@ use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::mutant;
 use kelson_storage::snapshot::{ImageReader, temporary_beside};
-use kelson_storage::sys::throttle;
+use kelson_storage::store::IndexCollector;
 use openraft::storage::Snapshot;
 use tokio::time::Instant;
 
@@ -128,18 +128,18 @@ impl PeerService {
         reader: &mut FrameReader,
         is_waiting: &AtomicBool,
     ) -> io::Result<peer::Vote> {
-        let (disk, target) = (self.disk.clone(), path.to_owned());
         let began = Instant::now();
         let transfer = self.snapshots_begun.fetch_add(1, Ordering::Relaxed) + 1;
         let (mut progress, mut received_bytes) = (Progress::new(0, began), 0);
         tracing::info!("total-bytes" = total_bytes, "receiving database snapshot");
-        let mut image = self
-            .executor
-            .blocking(move || ImageReader::create(disk, &target))
-            .await?;
+        let mut image = self.create_image(path).await?;
+        let thread = self.executor.pass_thread(total_bytes);
         loop {
             is_waiting.store(true, Ordering::Relaxed);
-            let frame = self.next_frame(reader, transfer).await?;
+            let frame = match self.next_frame(reader, transfer).await {
+                Ok(frame) => frame,
+                Err(error) => return Err(self.discard(image, error).await),
+            };
             is_waiting.store(false, Ordering::Relaxed);
             match frame.kind {
                 Kind::SnapshotData => {
@@ -154,25 +154,31 @@ impl PeerService {
                         );
                     }
                     let (disk, directory) = (self.disk.clone(), self.snapshot_directory.clone());
-                    let fed = self.executor.blocking(move || {
+                    let fed = self.executor.blocking_on(&thread, move || {
                         check_space(&*disk, directory)?;
-                        throttle::run_bulk(total_bytes, || image.feed(frame.body))?;
+                        image.feed(frame.body)?;
                         Ok(image)
                     });
                     image = fed.await?;
                 }
                 Kind::SnapshotEnd => break,
-                kind => return Err(invalid(format!("{kind:?} frame inside a snapshot"))),
+                kind => {
+                    let error = invalid(format!("{kind:?} frame inside a snapshot"));
+                    return Err(self.discard(image, error).await);
+                }
             }
         }
         tracing::info!("received-bytes" = received_bytes, took = ?began.elapsed(), "received database snapshot");
         let finishing = Instant::now();
-        self.executor.blocking(move || image.finish()).await?;
+        let (_, collected) = self.executor.blocking(move || image.finish_with_index()).await?;
         self.context.metrics.database_fsync.observe(finishing.elapsed());
         self.context.metrics.database_save.observe(began.elapsed());
+        let building = move || Ok(collected.map(IndexCollector::finish));
+        let index = self.executor.blocking_on(&thread, building).await?;
+        drop(thread);
         let snapshot = Snapshot {
             meta,
-            snapshot: SnapshotData::Received(path.to_owned()),
+            snapshot: SnapshotData::Received(path.to_owned(), index),
         };
         let reply = self
             .raft
@@ -180,6 +186,33 @@ impl PeerService {
             .await
             .map_err(|fatal| io::Error::other(fatal.to_string()))?;
         Ok(vote_message(&reply.vote))
+    }
+
+    /// Starts the database file of a snapshot at `path`.
+    async fn create_image(&self, path: &Path) -> io::Result<ImageReader> {
+        let (disk, target) = (self.disk.clone(), path.to_owned());
+        let creating = self.executor.blocking(move || ImageReader::create(disk, &target));
+        let mut image = creating.await?;
+        // A simulation must decide the order of all writes to its disk.
+        if !self.executor.is_simulated() {
+            image.write_in_background();
+        }
+        // A member with keys derives the new index from its own, so that it never holds two.
+        if self.store.view().key_count() == 0 {
+            image.collect_index();
+        }
+        Ok(image)
+    }
+
+    /// Drops `image` off the runtime, because that waits for a write and deletes a large file. Returns `cause`.
+    async fn discard(&self, image: ImageReader, cause: io::Error) -> io::Error {
+        let dropping = self.executor.blocking(move || {
+            drop(image);
+            Ok(())
+        });
+        // It fails only while the runtime shuts down.
+        let _ = dropping.await;
+        cause
     }
 
     /// Returns the next frame of the transfer with this number. Only the newest may stall for long, because the file of one

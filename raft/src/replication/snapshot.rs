@@ -125,8 +125,9 @@ impl PeerClient {
     }
 
     async fn write_image(&self, mut image: ImageWriter, writer: &mut FrameWriter) -> io::Result<()> {
+        let thread = self.network.snapshots.thread_for(&image);
         loop {
-            let (returned, frame) = self.network.snapshots.next_frame(image).await?;
+            let (returned, frame) = self.network.snapshots.next_frame(&thread, image).await?;
             image = returned;
             let Some(frame) = frame else { break };
             writer.put_bytes(Kind::SnapshotData, &frame);

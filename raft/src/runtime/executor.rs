@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kelson_storage::error::Fault;
+use kelson_storage::sys::pass_thread::PassThread;
 use kelson_storage::sys::throttle;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -48,6 +49,11 @@ impl Executor {
             process: None,
             offloads_payloads: true,
         }
+    }
+
+    /// Whether this executor is [`Executor::simulated`].
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.process.is_some()
     }
 
     /// Whether this executor is [`Executor::with_spare_cores`].
@@ -101,6 +107,24 @@ impl Executor {
                 .map_err(Blocked::Fault),
             Err(error) => Err(Blocked::Interrupted(error.to_string())),
         }
+    }
+
+    /// Returns a thread for all steps of a pass over `bytes` of data. In a simulation, each step stays part of its blocking call.
+    pub(crate) fn pass_thread(&self, bytes: u64) -> PassThread {
+        match self.process {
+            None => PassThread::start("kelson-bulk", bytes),
+            Some(_) => PassThread::default(),
+        }
+    }
+
+    /// Runs `step`, which may block on the disk, on `thread`. It continues if the future is dropped.
+    pub(crate) async fn blocking_on<T: Send + 'static>(
+        &self,
+        thread: &PassThread,
+        step: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Blocked> {
+        let thread = thread.clone();
+        self.blocking(move || thread.run(step)).await
     }
 
     /// Runs two pieces of blocking work in parallel. A simulation runs them in order, as does a process that cannot

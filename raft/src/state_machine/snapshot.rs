@@ -15,7 +15,8 @@ use kelson_storage::fail_point;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot;
 use kelson_storage::snapshot::ImageWriter;
-use kelson_storage::sys::throttle;
+use kelson_storage::store::ReceivedIndex;
+use kelson_storage::sys::pass_thread::PassThread;
 use kelson_storage::tables::Tables;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::Snapshot;
@@ -31,8 +32,8 @@ use crate::type_config::{SnapshotMeta, TypeConfig, log_id, position};
 pub(crate) enum SnapshotData {
     /// This member's own durable checkpoint, at whichever position it has when a transfer begins.
     Checkpoint,
-    /// A verified database file from the leader that is not yet installed.
-    Received(PathBuf),
+    /// A verified database file from the leader that is not yet installed, and its index if that was collected on arrival.
+    Received(PathBuf, Option<Box<ReceivedIndex>>),
 }
 
 /// Reads snapshots of the current durable checkpoint, off the runtime.
@@ -67,14 +68,19 @@ impl SnapshotSource {
         Ok(self.executor.blocking(move || open()).await?)
     }
 
-    /// Returns `image` and its next frame, or `None` at its end. `image` moves to the blocking thread and
-    /// back.
+    /// Returns the thread on which all frames of `image` are read.
+    pub(crate) fn thread_for(&self, image: &ImageWriter) -> PassThread {
+        self.executor.pass_thread(image.estimated_bytes())
+    }
+
+    /// Returns `image` and its next frame, or `None` at its end. `image` moves to `thread` and back.
     pub(crate) async fn next_frame(
         &self,
+        thread: &PassThread,
         mut image: ImageWriter,
     ) -> io::Result<(ImageWriter, Option<Bytes>)> {
-        let read = self.executor.blocking(move || {
-            let frame = throttle::run_bulk(image.estimated_bytes(), || image.next_frame())?;
+        let read = self.executor.blocking_on(thread, move || {
+            let frame = image.next_frame()?;
             Ok((image, frame))
         });
         Ok(read.await?)
@@ -161,7 +167,7 @@ impl StateMachine {
     /// The log first announces the snapshot, then the file is replaced, and then the log is purged. Recovery
     /// handles a crash between any two of these steps.
     pub(super) async fn install(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
-        let SnapshotData::Received(received) = data else {
+        let SnapshotData::Received(received, index) = data else {
             // openraft offers our own checkpoint back at start; the store was opened from it.
             return Ok(());
         };
@@ -193,14 +199,18 @@ impl StateMachine {
                 snapshot::install(disk.as_ref(), &received, &database)?;
                 fail_point!("applyBeforeOpenSnapshot");
                 let tables = Tables::open(disk.clone(), &database, cache.tables)?;
-                store.replace(tables)?;
+                let has_unread_rows = index.is_some();
+                store.replace_indexed(tables, index)?;
                 fail_point!("raftAfterApplySnap");
                 let durable = store.applied();
                 if let Some(at) = durable {
                     // While the storage thread is excluded: its next step reports this position.
                     log.watermarks().restored(at.index);
                 }
-                let checkpointer = store.checkpointer();
+                let mut checkpointer = store.checkpointer();
+                if has_unread_rows {
+                    checkpointer.check_rows()?;
+                }
                 Ok((store, checkpointer, durable))
             })
         });

@@ -17,7 +17,7 @@
 //! Integers are big-endian. A frame's CRC covers its number and the whole stream so far, so a frame that is
 //! corrupt, missing, repeated or from another snapshot fails immediately, and nothing is parsed before it is
 //! verified. A stream that lacks its end record, or continues after it, is rejected. Neither side buffers
-//! more than a few frames and the largest row.
+//! more than a few MiB and the largest row.
 
 mod reader;
 #[cfg(test)]

@@ -13,14 +13,18 @@ use crate::disk::Disk;
 use crate::error::Fault;
 use crate::limits::SNAPSHOT_FRAME_BYTES;
 use crate::revision::Revision;
+use crate::store::IndexCollector;
 use crate::tables::schema::fields::Fields;
 use crate::tables::schema::lease::decode_ttls;
 use crate::tables::schema::meta::{self, BadMeta};
 use crate::tables::schema::row;
-use crate::tables::{LeaseCheckpoints, Meta, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, Loader, Meta, Tables, WriteBatch};
 
 /// Bytes of records that are collected before they are written to the new file.
-const WRITE_BYTES: usize = 4 * 1024 * 1024;
+const WRITE_BYTES: usize = 2 * 1024 * 1024;
+
+/// Bytes of the new file's pages that are cached. Rows are only appended, so the cache need only hold the pages of one write.
+const CACHE_BYTES: usize = 5 * WRITE_BYTES;
 
 /// Most rows that are collected. In memory, a small row takes several times the bytes of its record.
 const WRITE_ROWS_MAX: usize = 8 * 1024;
@@ -32,7 +36,11 @@ pub struct ImageReader {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// Gone when the file is closed.
-    tables: Option<Tables>,
+    loader: Option<Loader>,
+    /// Whether [`ImageReader::collect_index`] was called.
+    collects_index: bool,
+    /// What the rows so far contribute to the index, if that is collected.
+    index: Option<IndexCollector>,
     finished: bool,
     frames: u32,
     crc: u32,
@@ -64,7 +72,9 @@ impl ImageReader {
         let mut reader = Self {
             disk,
             path: temporary.to_owned(),
-            tables: None,
+            loader: None,
+            collects_index: false,
+            index: None,
             finished: false,
             frames: 0,
             crc: 0,
@@ -79,8 +89,25 @@ impl ImageReader {
             newest_row: None,
             ended: false,
         };
-        reader.tables = Some(Tables::create(Arc::clone(&reader.disk), temporary)?);
+        let tables = Tables::create_with_cache(Arc::clone(&reader.disk), temporary, CACHE_BYTES)?;
+        let mut loader = Loader::new(tables);
+        loader.use_thread(false);
+        reader.loader = Some(loader);
         Ok(reader)
+    }
+
+    /// Writes the rows on a second thread, while [`ImageReader::feed`] takes the next ones. Dropping the reader then waits
+    /// for the write in progress.
+    pub fn write_in_background(&mut self) {
+        if let Some(loader) = &mut self.loader {
+            loader.use_thread(true);
+        }
+    }
+
+    /// Collects the key index from the arriving rows, for [`ImageReader::finish_with_index`]. It must be called before the first
+    /// frame. The index takes memory in proportion to the keys, so only a member without an index of its own should ask for it.
+    pub fn collect_index(&mut self) {
+        self.collects_index = true;
     }
 
     /// Takes the next frame.
@@ -109,17 +136,24 @@ impl ImageReader {
     ///
     /// # Errors
     /// [`Fault::Damaged`] if the end is missing, and whatever writing fails with. The file is removed then.
-    pub fn finish(mut self) -> Result<Meta, Fault> {
+    pub fn finish(self) -> Result<Meta, Fault> {
+        Ok(self.finish_with_index()?.0)
+    }
+
+    /// As [`ImageReader::finish`], and also returns what [`ImageReader::collect_index`] has collected.
+    pub fn finish_with_index(mut self) -> Result<(Meta, Option<IndexCollector>), Fault> {
         if !self.ended || !self.pending.is_empty() {
             return Err(self.refused("the end record is missing"));
         }
-        let tables = self.tables.take().expect("taken only here");
+        let (batch, remaining) = self.take_batch();
         crate::fail_point!("raftBeforeSaveSnap");
-        tables.write_with(&self.batch, &self.remaining, true)?;
-        tables.close()?;
+        self.loader
+            .take()
+            .expect("taken only here")
+            .close_with(batch, remaining)?;
         crate::fail_point!("raftAfterSaveSnap");
         self.finished = true;
-        Ok(std::mem::take(&mut self.batch.meta))
+        Ok((std::mem::take(&mut self.batch.meta), self.index.take()))
     }
 
     /// Takes one record, or the header, off what is pending; false if there is none that is whole.
@@ -182,6 +216,7 @@ impl ImageReader {
         }
         match meta::decode(body) {
             Ok((meta, counts)) => {
+                self.index = self.collects_index.then(|| IndexCollector::new(&meta));
                 // Its feature level decides whether the rows are compressed.
                 self.batch.meta = meta;
                 self.state = Some(State {
@@ -219,6 +254,12 @@ impl ImageReader {
             return None;
         }
         let row = row::decode(key, value)?;
+        if let Some(index) = &mut self.index
+            && index.push(revision, &row).is_err()
+        {
+            // The store then reads the rows from the file, and reports the one that is wrong.
+            self.index = None;
+        }
         self.batch.rows.push((revision, Arc::new(row)));
         self.batch_bytes += body.len();
         self.newest_row = Some(revision);
@@ -240,13 +281,20 @@ impl ImageReader {
     }
 
     fn write_batch(&mut self) -> Result<(), Fault> {
-        let tables = self.tables.as_ref().expect("taken only at the end");
-        tables.write_with(&self.batch, &self.remaining, false)?;
-        self.batch.rows.clear();
-        self.batch.leases_put.clear();
-        self.remaining.clear();
+        let (batch, remaining) = self.take_batch();
+        let loader = self.loader.as_mut().expect("taken only at the end");
+        loader.write_with(batch, remaining)
+    }
+
+    /// Returns what has been collected for the next write, and begins a new batch with the same state.
+    fn take_batch(&mut self) -> (WriteBatch, LeaseCheckpoints) {
+        let next = WriteBatch {
+            meta: self.batch.meta.clone(),
+            ..WriteBatch::default()
+        };
+        let batch = std::mem::replace(&mut self.batch, next);
         self.batch_bytes = 0;
-        Ok(())
+        (batch, std::mem::take(&mut self.remaining))
     }
 
     fn refused(&self, why: &str) -> Fault {
@@ -268,7 +316,7 @@ impl ImageReader {
 impl Drop for ImageReader {
     fn drop(&mut self) {
         if !self.finished {
-            drop(self.tables.take());
+            drop(self.loader.take());
             // Best effort: the next start removes what is left.
             let _ = self.disk.remove(&self.path);
         }

@@ -9,7 +9,7 @@
 //! | `lease_forecast` | The effect of unapplied entries on a lease |
 //! | [`event_ring`], `history` | Recent and past events, for watchers |
 //! | `checkpoint`, `index_file` | Background writes, compaction, verification and rewrites |
-//! | `recovery`, `newest_records`, `sorted_runs`, `index_update` | Rebuilding the state from a checkpoint |
+//! | `recovery`, `row_scan`, `newest_records`, `sorted_runs`, `index_update` | Rebuilding the state from a checkpoint |
 //! | `projected_size`, `live_size` | The size that the quota limits, and the sizes of the live keys |
 //! | `builder`, `start` | Building a checkpoint from imported rows |
 //! | `hash` | HashKV, and the rolling hash that members compare |
@@ -50,6 +50,7 @@ mod query;
 mod reader;
 mod recovery;
 mod response;
+mod row_scan;
 mod sessions;
 mod sorted_runs;
 pub(crate) mod start;
@@ -86,6 +87,7 @@ pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;
 pub use response::{DeferredResponse, ResponseReads};
+pub use row_scan::{IndexCollector, ReceivedIndex};
 pub(crate) use state::Extras;
 
 #[doc(hidden)]
@@ -100,6 +102,7 @@ use index_update::IndexUpdate;
 use outcome::{EventBatch, Outcome};
 use pins::Pins;
 use projected_size::ProjectedSize;
+use recovery::Shortcut;
 use response::Responder;
 use state_lock::StateLock;
 
@@ -301,15 +304,32 @@ impl Store {
     /// # Errors
     /// As for [`Store::open`]. The old state is kept in that case.
     pub fn replace(&mut self, tables: Tables) -> Result<(), Fault> {
+        self.replace_indexed(tables, None)
+    }
+
+    /// As [`Store::replace`]. With the snapshot's `index`, it reads no row, so the caller should start
+    /// [`Checkpointer::check_rows`]. An index that does not match the snapshot's hash is ignored.
+    pub fn replace_indexed(
+        &mut self,
+        tables: Tables,
+        index: Option<Box<ReceivedIndex>>,
+    ) -> Result<(), Fault> {
         let entry = self.shared.entry.lock();
-        let (generation, update) = {
+        let (generation, shortcut) = {
             let old = self.shared.state.lock();
-            let update = (old.index.len_live() > 0).then(|| IndexUpdate::new(old.index.root(), old.revision));
-            (old.generation + 1, update)
+            let shortcut = match index {
+                Some(index) => Some(Shortcut::Received(index)),
+                None if old.index.len_live() > 0 => {
+                    let update = IndexUpdate::new(old.index.root(), old.revision);
+                    Some(Shortcut::Update(Box::new(update)))
+                }
+                None => None,
+            };
+            (old.generation + 1, shortcut)
         };
         index_file::remove(&*self.shared.disk, &self.shared.database)?;
         let overlay_bytes = self.options.cache.overlay;
-        let (state, _) = recovery::recover(Arc::new(tables), Ok(None), update, overlay_bytes, generation)?;
+        let (state, _) = recovery::recover(Arc::new(tables), Ok(None), shortcut, overlay_bytes, generation)?;
         let old = {
             let mut saved = self.shared.saved.events.lock();
             *saved = saved::Events::new(state.compacted);

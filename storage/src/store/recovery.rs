@@ -15,17 +15,18 @@ use super::index_file::{Entry, Reader, Unfit};
 use super::index_update::IndexUpdate;
 use super::leases::Leases;
 use super::newest_records::NewestRecords;
+use super::row_scan::{ReceivedIndex, RowScan, ScannedRow};
 use super::state::{Extras, State};
 use crate::error::Fault;
 use crate::feature_level::FeatureLevel;
-use crate::key_value::{KeyValue, RecordArena};
+use crate::key_value::RecordArena;
 use crate::mutant;
 use crate::mvcc::history::History;
-use crate::mvcc::index::{Index, KeyMeta};
+use crate::mvcc::index::Index;
 use crate::mvcc::live_changes::LiveChanges;
 use crate::mvcc::overlay::Overlay;
 use crate::revision::Revision;
-use crate::tables::{LeaseCheckpoints, LeaseRow, Meta, Row, Tables};
+use crate::tables::{LeaseCheckpoints, LeaseRow, Meta, Tables};
 
 /// The revision of an empty database. It has no rows.
 pub(super) const FIRST_REVISION: u64 = 1;
@@ -42,6 +43,14 @@ pub struct Opening {
     pub rows: u64,
     /// The number of keys in the index, including deleted ones.
     pub keys: u64,
+}
+
+/// A cheaper way to the index of a received snapshot than reading and sorting all of its rows.
+pub(super) enum Shortcut {
+    /// The index was built from the rows as they arrived, so no row is read.
+    Received(Box<ReceivedIndex>),
+    /// The rows are read, and change the index that the snapshot replaces.
+    Update(Box<IndexUpdate>),
 }
 
 /// What is made again from rows, or from an index file and the rows after it.
@@ -76,8 +85,8 @@ impl From<Unfit> for Failure {
     }
 }
 
-/// Rebuilds the state that `tables` holds, using the index file if one is given and usable. `update`
-/// holds the index of a state that `tables` replaces.
+/// Rebuilds the state that `tables` holds, using the index file if one is given and usable. `shortcut`
+/// is for a received snapshot.
 ///
 /// # Errors
 /// [`Fault::Damaged`] if rows are missing or inconsistent. A member must not start from a state that differs
@@ -85,7 +94,7 @@ impl From<Unfit> for Failure {
 pub(super) fn recover(
     tables: Arc<Tables>,
     index_file: Result<Option<Reader>, Unfit>,
-    update: Option<IndexUpdate>,
+    shortcut: Option<Shortcut>,
     overlay_bytes: usize,
     generation: u64,
 ) -> Result<(State, Opening), Fault> {
@@ -137,7 +146,7 @@ pub(super) fn recover(
     };
     let rebuilt = match from_file {
         Some(rebuilt) => rebuilt,
-        None => match checkpoint.read_all_rows(update) {
+        None => match checkpoint.read_all_rows(shortcut) {
             Ok(rebuilt) => rebuilt,
             Err(Failure::Fault(fault)) => return Err(fault),
             Err(Failure::Unlike(what)) => return Err(damaged(what)),
@@ -213,20 +222,25 @@ struct Checkpoint<'a> {
 }
 
 impl Checkpoint<'_> {
-    /// Rebuilds from all rows. If `update` yields a wrong index, the rows are read again without it.
-    fn read_all_rows(&self, update: Option<IndexUpdate>) -> Result<Rebuilt, Failure> {
-        let (from, compacted) = (Revision::default(), self.meta.compact_scheduled.unwrap_or(0));
-        if let Some(mut update) = update {
-            let rows = self.read_rows(from, LiveChanges::new(compacted), |key, meta, previous| {
-                update.push(key, meta, previous)
-            })?;
-            if let Ok(rebuilt) = self.verify(update.finish(), rows) {
-                return Ok(rebuilt);
+    /// Rebuilds from all rows. If `shortcut` yields a wrong index, the rows are read without it.
+    fn read_all_rows(&self, shortcut: Option<Shortcut>) -> Result<Rebuilt, Failure> {
+        let (from, new_scan) = (Revision::default(), || RowScan::of_all_rows(self.meta));
+        let attempt = match shortcut {
+            Some(Shortcut::Received(received)) => self.verify(received.index, received.scan).ok(),
+            Some(Shortcut::Update(mut update)) => {
+                let rows = self.read_rows(from, new_scan(), |row| {
+                    update.push(row.key, row.meta, row.previous)
+                })?;
+                self.verify(update.finish(), rows).ok()
             }
+            None => None,
+        };
+        if let Some(rebuilt) = attempt {
+            return Ok(rebuilt);
         }
         let mut newest = NewestRecords::default();
-        let rows = self.read_rows(from, LiveChanges::new(compacted), |key, meta, previous| {
-            newest.push(key, meta, previous.is_some())
+        let rows = self.read_rows(from, new_scan(), |row| {
+            newest.push(row.key, row.meta, row.previous.is_some())
         })?;
         self.verify(Index::bulk_load(newest.finish()), rows)
     }
@@ -251,8 +265,8 @@ impl Checkpoint<'_> {
             live_changes = LiveChanges::new(compacted);
         }
         let (from, mut newest) = (Revision::new(revision + 1, 0), NewestRecords::default());
-        let mut rows = self.read_rows(from, live_changes, |key, meta, previous| {
-            newest.push(key, meta, previous >= Some(from))
+        let mut rows = self.read_rows(from, RowScan::new(self.meta, from, live_changes), |row| {
+            newest.push(row.key, row.meta, row.previous >= Some(from))
         })?;
         let mut merged = Merged {
             checkpoint: self,
@@ -277,7 +291,7 @@ impl Checkpoint<'_> {
     }
 
     /// Attaches the keys of `index` to their leases, and compares the result with the checkpoint's hash.
-    fn verify(&self, index: Index, rows: NewRows) -> Result<Rebuilt, Failure> {
+    fn verify(&self, index: Index, rows: RowScan) -> Result<Rebuilt, Failure> {
         let mut hash = self.log_hash;
         let mut leases = Leases::restore(self.leases.iter().map(|lease| (lease.id, lease.ttl)))
             .with_checkpoints(self.remaining.clone());
@@ -327,45 +341,19 @@ impl Checkpoint<'_> {
         })
     }
 
-    /// Scans the rows from `from` on. It collects the links of the uncompacted ones, and appends their changes to
-    /// `live_changes`. `visit` gets each row's key and record, and the row that it supersedes if that may still exist.
+    /// Adds the rows from `from` on to `scan`, and calls `visit` for each.
     fn read_rows(
         &self,
         from: Revision,
-        mut live_changes: LiveChanges,
-        mut visit: impl FnMut(&[u8], KeyMeta, Option<Revision>),
-    ) -> Result<NewRows, Fault> {
-        let first_main = from.main.max(self.meta.compact_scheduled.unwrap_or(0) + 1);
-        let mut history = History::new(first_main);
-        let mut count = 0;
+        mut scan: RowScan,
+        mut visit: impl FnMut(ScannedRow<'_>),
+    ) -> Result<RowScan, Fault> {
         self.tables.scan_from(from, |revision, row| {
-            let (key, record) = read_row(self.tables, revision, &row)?;
-            if revision.main > self.meta.revision {
-                return Err(Fault::damaged(
-                    self.tables.path(),
-                    0,
-                    format!("row {revision} is newer than the checkpoint"),
-                ));
-            }
-            let is_compacted = Some(revision.main) <= self.meta.compact_finished;
-            visit(key, record, if is_compacted { None } else { row.previous });
-            if row.tombstone {
-                history.push_deletion(revision, row.previous);
-            } else {
-                history.push(revision, row.previous);
-            }
-            let comes_or_goes = row.tombstone || record.version == 1;
-            if comes_or_goes && revision.main >= first_main {
-                live_changes.push(revision.main, key, record.live);
-            }
-            count += 1;
+            let scanned = scan.push(revision, &row);
+            visit(scanned.map_err(|what| Fault::damaged(self.tables.path(), 0, what))?);
             Ok(())
         })?;
-        Ok(NewRows {
-            history,
-            live_changes,
-            count,
-        })
+        Ok(scan)
     }
 
     /// Whether the tombstone at `revision` has not been compacted.
@@ -379,13 +367,6 @@ impl Checkpoint<'_> {
         }
         Ok(self.tables.read(revision)?.is_some())
     }
-}
-
-/// What one pass over rows found.
-struct NewRows {
-    history: History,
-    live_changes: LiveChanges,
-    count: u64,
 }
 
 /// The entries of an index file, with newer records in their places.
@@ -432,26 +413,6 @@ impl<N: Iterator<Item = Entry>> Merged<'_, N> {
             }
         }
     }
-}
-
-fn read_row<'a>(tables: &Tables, revision: Revision, row: &'a Row) -> Result<(&'a [u8], KeyMeta), Fault> {
-    let kv = KeyValue::decode(&row.kv).filter(|kv| !kv.key.is_empty());
-    let kv = kv.ok_or_else(|| {
-        Fault::damaged(
-            tables.path(),
-            0,
-            format!("row {revision} is not a valid key-value pair"),
-        )
-    })?;
-    let record = KeyMeta {
-        create: kv.create_revision as u64,
-        modified: revision,
-        version: kv.version as u64,
-        lease: kv.lease,
-        bytes: u32::try_from(row.kv.len()).unwrap_or(u32::MAX),
-        live: !row.tombstone,
-    };
-    Ok((kv.key, record))
 }
 
 /// Adds to the hash what the rows do not hold.

@@ -27,6 +27,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::disk::Disk;
 use crate::error::Fault;
+use crate::limits::CacheBudget;
 use crate::revision::Revision;
 
 mod block;
@@ -317,7 +318,16 @@ impl Tables {
     /// Creates an empty database in a new file. The file is not valid after a crash until a durable write and
     /// [`Tables::close`] have both succeeded.
     pub(crate) fn create(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, Fault> {
-        let engine = Engine::create(&*disk, path)?;
+        Self::create_with_cache(disk, path, CacheBudget::default().tables)
+    }
+
+    /// As [`Tables::create`], with up to `cache_bytes` of cached pages.
+    pub(crate) fn create_with_cache(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        cache_bytes: usize,
+    ) -> Result<Self, Fault> {
+        let engine = Engine::create(&*disk, path, cache_bytes)?;
         let mut ledger = Ledger {
             counts: Counts::default(),
             encoder: Encoder::new(&disk.encoding()),

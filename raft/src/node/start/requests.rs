@@ -168,6 +168,7 @@ pub(super) fn start_peer_service(
         reads: consensus.leader_reads.clone(),
         waiting_peers: consensus.waiting_peers.clone(),
         leader_service: consensus.leader_service.clone(),
+        store: state.reader.clone(),
         disk: environment.disk.clone(),
         executor: environment.executor.clone(),
         snapshot_directory: parent(&config.database()).to_owned(),

@@ -65,7 +65,7 @@ impl Verification {
 
 impl Checkpointer {
     /// Starts a verification of all rows, which later steps carry out incrementally. It is needed after a
-    /// startup from the index file, which does not detect corrupt rows.
+    /// startup from the index file, and after a snapshot that came with its index. Neither detects corrupt rows.
     ///
     /// # Errors
     /// As for [`Tables::scan`].

@@ -18,7 +18,6 @@ use super::block::file::{Backend, BlockFile, Head};
 use super::schema::overflow;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{Fault, RESCUE};
-use crate::limits::CacheBudget;
 use crate::revision::Revision;
 
 pub(super) type RevisionKey = &'static [u8; Revision::ENCODED_BYTES];
@@ -54,13 +53,13 @@ pub(super) struct Engine {
 
 impl Engine {
     /// Creates an empty database in a new file. The file is not synced until [`BlockFile::keep`] is called.
-    pub(super) fn create(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
+    pub(super) fn create(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Self, Fault> {
         let file = disk
             .open(path, true)
             .map_err(|error| Fault::io("create", path, error))?;
         let file = BlockFile::create(file, path)?;
         file.make_disposable();
-        Self::over(Arc::new(file), CacheBudget::default().tables)
+        Self::over(Arc::new(file), cache_bytes)
     }
 
     /// Opens and locks a database, with a page cache of `cache_bytes`.
