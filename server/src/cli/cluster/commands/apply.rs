@@ -81,7 +81,7 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         if !value.is_empty()
             && let Some(intended) = intended_variable(name)
         {
-            return Err(CommandError::syntax(format!(
+            return Err(CommandError::Syntax(format!(
                 "{name} is no setting; did you mean {intended}?"
             )));
         }
