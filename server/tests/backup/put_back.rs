@@ -210,16 +210,29 @@ async fn deletions_in_etcd_are_listed_and_undone_one_by_one() {
 
 #[tokio::test]
 async fn custom_objects_are_put_back_only_if_kube_apiserver_will_keep_and_read_them() {
+    put_custom_objects_back(false).await;
+}
+
+#[tokio::test]
+async fn the_versions_of_encrypted_custom_objects_are_taken_from_their_crd() {
+    put_custom_objects_back(true).await;
+}
+
+async fn put_custom_objects_back(are_encrypted: bool) {
     const CRD: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
     let definition = |versions: &[&str], is_marked: bool| {
+        let status = serde_json::json!({ "storedVersions": versions });
         let versions = Vec::from_iter(versions.iter().map(|name| serde_json::json!({ "name": name })));
         let mark = is_marked.then_some("2026-03-08T09:02:11Z");
-        let value = serde_json::json!({ "metadata": { "deletionTimestamp": mark }, "spec": { "versions": versions } });
+        let value = serde_json::json!({ "metadata": { "deletionTimestamp": mark }, "spec": { "versions": versions }, "status": status });
         value.to_string().into_bytes()
     };
     let key = |name: &str| format!("/registry/example.com/widgets/shop/{name}");
-    let widget = |version: &str, is_marked| json(&format!("example.com/{version}"), "w", is_marked);
-    let scratch = tempfile::tempdir().unwrap();
+    let widget = |version: &str, is_marked| match are_encrypted {
+        true => format!("k8s:enc:aescbc:v1:key:{version}{is_marked}").into_bytes(),
+        false => json(&format!("example.com/{version}"), "w", is_marked),
+    };
+    let scratch = tempfile::tempdir().expect("a directory");
     let member = single(scratch.path(), "m", &kelson()).await;
     let client = Client::of(&member).await;
     client.put(CRD, &definition(&["v1"], false), 0).await;
@@ -255,6 +268,10 @@ async fn custom_objects_are_put_back_only_if_kube_apiserver_will_keep_and_read_t
         ),
         (&["v2"], false, Some(("old", "v2", false)), "--replace", None),
     ] {
+        // Encryption hides the mark of an object, so a terminating CRD is always a hazard then.
+        if are_encrypted && is_marked {
+            continue;
+        }
         for name in ["old", "new"] {
             member.client().delete(&key(name)).await;
         }

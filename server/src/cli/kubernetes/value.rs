@@ -136,6 +136,24 @@ pub(in crate::cli) fn defined_versions(value: &[u8]) -> Option<BTreeSet<Vec<u8>>
     )
 }
 
+/// Returns `status.storedVersions` of a CRD: every version in which one of its objects may be stored. It is empty if `value` has none.
+pub(in crate::cli) fn stored_versions(value: &[u8]) -> BTreeSet<Vec<u8>> {
+    #[derive(Deserialize)]
+    struct Definition {
+        status: Status,
+    }
+    #[derive(Deserialize)]
+    struct Status {
+        #[serde(rename = "storedVersions")]
+        stored_versions: Vec<String>,
+    }
+    let definition = json_object::<Definition>(value);
+    let versions = definition
+        .into_iter()
+        .flat_map(|definition| definition.status.stored_versions);
+    versions.map(String::into_bytes).collect()
+}
+
 fn protobuf_version(envelope: &[u8]) -> Option<Vec<u8>> {
     #[derive(Message)]
     struct Envelope {

@@ -1,7 +1,8 @@
 //! Checks custom objects against their CustomResourceDefinition (CRD), as both will be once the plan has been written.
 //!
 //! kube-apiserver cannot read an object whose API version its CRD lacks. One such object fails every list of its resource, and
-//! with that the garbage collector and the deletion of every namespace.
+//! with that the garbage collector and the deletion of every namespace. An encrypted object does not show its version, so it is
+//! assumed to have any of the stored versions of the CRD under which it was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use super::findings::Findings;
 use super::plan::{Action, Step, value_of};
 use crate::base::key_text::escape;
 use crate::cli::kubernetes::keys::Root;
-use crate::cli::kubernetes::value::{Form, Phase, defined_versions};
+use crate::cli::kubernetes::value::{Form, Phase, defined_versions, stored_versions};
 use crate::cli::output::CommandError;
 
 /// Checks the custom objects that `steps` write, and the objects in the cluster whose CRD they replace.
@@ -41,8 +42,8 @@ pub(super) fn check(
             && let Some(version) = versions.difference(&defined).next()
         {
             findings.hazards.push(format!(
-                "{} lacks the version {} of objects that would be written, so every list of them would fail; put the CRD back \
-                 with --replace, or add that version to it first",
+                "{} lacks the version {} of objects that would be written, so every list of them would fail; add that version \
+                 to the CRD, and give --skip-existing",
                 escape(&definition),
                 escape(version)
             ));
@@ -69,12 +70,19 @@ fn written_versions(
     written: &BTreeSet<&[u8]>,
     root: &Root,
 ) -> Result<BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>, CommandError> {
-    let mut versions = BTreeMap::<_, BTreeSet<_>>::new();
+    let (mut versions, mut with_unreadable) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeSet::new());
     for key in written {
-        if let Some(definition) = root.definition_of(key) {
-            let version = version_of(&value_of(merge, key)?);
-            versions.entry(definition).or_default().extend(version);
-        }
+        let Some(definition) = root.definition_of(key) else {
+            continue;
+        };
+        match version_of(&value_of(merge, key)?) {
+            Some(version) => versions.entry(definition).or_default().insert(version),
+            None => with_unreadable.insert(definition),
+        };
+    }
+    for definition in with_unreadable {
+        let stored = stored_versions(&value_of(merge, &definition)?);
+        versions.entry(definition).or_default().extend(stored);
     }
     Ok(versions)
 }
@@ -94,19 +102,23 @@ fn of_replacement(
     if step.present_phase == Some(Phase::Terminating) && cluster.has_value(objects, is_unmarked)? {
         return Ok(Some(format!(
             "{definition} is terminating, and kube-apiserver may go on deleting its objects; repeat the command once their \
-             number has stopped falling, or stop every kube-apiserver and add --force"
+             number has stopped falling, or stop every kube-apiserver and add --force; if they are encrypted, add --force once \
+             kubectl shows a deletionTimestamp on each"
         )));
     }
     let Some(defined) = defined else {
         return Ok(None);
     };
-    let stays_unreadable = |key: &[u8], value: &[u8]| {
-        !written.contains(key) && version_of(value).is_some_and(|version| !defined.contains(&version))
+    let stored = stored_versions(&present_value(cluster, &step.key).unwrap_or_default());
+    let loses_its_version = |key: &[u8], value: &[u8]| match version_of(value) {
+        _ if written.contains(key) => false,
+        Some(version) => !defined.contains(&version),
+        None => !stored.is_subset(&defined),
     };
-    Ok(cluster.has_pair(objects, stays_unreadable)?.then(|| {
+    Ok(cluster.has_pair(objects, loses_its_version)?.then(|| {
         format!(
-            "the cluster has objects in a version that the old {definition} lacks, so every list of them would fail; keep the \
-             present CRD with --skip-existing"
+            "the cluster has objects in a version that the old {definition} lacks, so every list of them would fail; add the old \
+             versions to the present CRD, and give --skip-existing"
         )
     }))
 }
