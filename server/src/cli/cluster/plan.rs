@@ -38,7 +38,7 @@ pub(super) fn text(world: &World, forecast: &Forecast) -> Vec<String> {
                 .to_owned(),
         );
     }
-    lines.extend(removal_while_serving(forecast));
+    lines.extend(removal_while_serving(forecast).or_else(|| removal_that_needs_a_start(forecast)));
     lines.extend(change_of_release(world, forecast));
     lines
 }
@@ -58,6 +58,24 @@ fn removal_while_serving(forecast: &Forecast) -> Option<String> {
             "The quorum needs {name} until it is removed, so its requests in flight will fail. First take its endpoint away from the clients."
         ))
     })
+}
+
+/// Returns a warning if a leaving member can be stopped before its removal only once another member has started.
+fn removal_that_needs_a_start(forecast: &Forecast) -> Option<String> {
+    let mut started = None;
+    for (step, world) in &forecast.steps {
+        match (step, started) {
+            (&Step::Start(machine), _) => started = Some(&world.machines[machine].name),
+            (&Step::Halt(machine), Some(started)) if world.machines[machine].intent == Intent::Leave => {
+                return Some(format!(
+                    "If {started} does not start, {} is removed while it serves, and its requests in flight will fail.",
+                    world.machines[machine].name
+                ));
+            }
+            _ => {}
+        }
+    }
+    None
 }
 
 /// Returns a warning if a machine gets another release than the members run.

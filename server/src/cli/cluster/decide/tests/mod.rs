@@ -244,9 +244,11 @@ fn a_stopped_member_starts_before_a_removal_that_needs_its_vote() {
 }
 
 #[test]
-fn the_plan_warns_only_of_a_member_that_is_removed_while_it_serves() {
-    for (voters, warns) in [(2, true), (3, false)] {
-        let operator = running(&vec![Voter; voters]);
+fn the_plan_warns_only_of_a_member_that_may_be_removed_while_it_serves() {
+    for (voters, stopped, warns) in [(2, 0, true), (3, 0, false), (4, 1, true), (5, 1, false)] {
+        let mut operator = running(&vec![Voter; voters]);
+        (1..=stopped).for_each(|machine| operator.model.computers[machine].running = None);
+        (0..4).for_each(|_| operator.model.tick());
         let intents =
             Vec::from_iter((0..voters).map(|it| (it, if it == 0 { Intent::Leave } else { Intent::Keep })));
         let (wish, memory) = (Wish::default(), Memory::default());
