@@ -116,7 +116,7 @@ fn may_be_electing_until(node: &Node, state: Inability) -> Option<Instant> {
 
 /// Whether this member was needed for the quorum when it lost its leader, because other voters had already fallen silent.
 ///
-/// The rest of the cluster then has no quorum either. A client could only move to one of the silent members, and would stay there
+/// The rest of the cluster then probably has no quorum either. A client could only move to one of the silent members, and would stay there
 /// after this one has recovered.
 fn others_lack_quorum(node: &Node, state: Inability) -> bool {
     // The reports of a peer that this very fault has silenced can end this long before the member notices the fault.
