@@ -18,8 +18,19 @@ struct Inner {
     batches: VecDeque<Arc<EventBatch>>,
     bytes: usize,
     began_at: Option<u64>,
-    /// The cached result of [`EventRing::oldest_lasting`], which all watch streams of a member ask for together.
-    oldest_lasting: Option<u64>,
+    /// The number of newest batches that fit into half of the ring, but at least one, and their bytes. Each push updates them,
+    /// because every report to a peer asks for [`EventRing::oldest_lasting`].
+    lasting: usize,
+    lasting_bytes: usize,
+}
+
+impl Inner {
+    /// Returns the oldest of the `lasting` batches.
+    fn oldest_lasting(&self) -> Option<&EventBatch> {
+        self.batches
+            .get(self.batches.len() - self.lasting)
+            .map(Arc::as_ref)
+    }
 }
 
 /// The result of [`EventRing::read_from`].
@@ -40,7 +51,8 @@ impl EventRing {
                 batches: VecDeque::new(),
                 bytes: 0,
                 began_at: None,
-                oldest_lasting: None,
+                lasting: 0,
+                lasting_bytes: 0,
             }),
             bytes_max,
         }
@@ -57,9 +69,15 @@ impl EventRing {
             );
         }
         inner.began_at.get_or_insert(batch.revision);
-        inner.oldest_lasting = None;
-        inner.bytes += batch_bytes(&batch);
+        let bytes = batch_bytes(&batch);
         inner.batches.push_back(batch);
+        inner.bytes += bytes;
+        inner.lasting += 1;
+        inner.lasting_bytes += bytes;
+        while inner.lasting_bytes > self.bytes_max / 2 && inner.lasting > 1 {
+            inner.lasting_bytes -= inner.oldest_lasting().map_or(0, batch_bytes);
+            inner.lasting -= 1;
+        }
         while inner.bytes > self.bytes_max && inner.batches.len() > 1 {
             if let Some(dropped) = inner.batches.pop_front() {
                 inner.bytes -= batch_bytes(&dropped);
@@ -74,7 +92,7 @@ impl EventRing {
         let mut inner = self.inner.lock();
         inner.batches.clear();
         inner.bytes = 0;
-        (inner.began_at, inner.oldest_lasting) = (None, None);
+        (inner.began_at, inner.lasting, inner.lasting_bytes) = (None, 0, 0);
     }
 
     /// Returns the oldest revision that the ring holds; `None` if it is empty.
@@ -85,16 +103,7 @@ impl EventRing {
     /// Returns the oldest revision that the ring will still hold after it has taken in half of its capacity; `None` if it is empty.
     /// The newest revision counts as such whatever its size.
     pub fn oldest_lasting(&self) -> Option<u64> {
-        let mut inner = self.inner.lock();
-        if inner.oldest_lasting.is_none() {
-            let (newest, mut bytes) = (inner.batches.back()?, 0);
-            let lasting = inner.batches.iter().rev().take_while(|batch| {
-                bytes += batch_bytes(batch);
-                bytes <= self.bytes_max / 2
-            });
-            inner.oldest_lasting = Some(lasting.last().unwrap_or(newest).revision);
-        }
-        inner.oldest_lasting
+        self.inner.lock().oldest_lasting().map(|batch| batch.revision)
     }
 
     /// Returns the first revision that was pushed since the ring was created or cleared; `None` if it is empty.
@@ -147,6 +156,22 @@ mod tests {
             revision,
             events: Vec::new(),
         })
+    }
+
+    #[test]
+    fn the_lasting_revisions_are_the_newest_that_fit_into_half_of_the_ring() {
+        // An empty batch counts as 64 bytes.
+        for (bytes_max, lasting) in [(64 * 6, 3), (64 * 5, 2), (64, 1)] {
+            let ring = EventRing::new(bytes_max);
+            for _ in 0..2 {
+                assert_eq!(ring.oldest_lasting(), None);
+                for revision in 10..30 {
+                    ring.push(batch(revision));
+                    assert_eq!(ring.oldest_lasting(), Some((revision + 1 - lasting).max(10)));
+                }
+                ring.clear();
+            }
+        }
     }
 
     #[test]
