@@ -27,10 +27,13 @@ async fn a_lease_of_a_thousand_objects_ends_in_one_revision_with_all_their_last_
     let cluster = Cluster::three().await;
     let registry = Registry::at(cluster.client(0));
     let lease = registry.client().grant(10).await;
-    // Many at once: the lease must not end before they are there.
     for batch in (0..OBJECTS).collect::<Vec<_>>().chunks(100) {
         let puts = batch.iter().map(|n| on_lease(*n, lease)).collect();
         registry.client().run(puts).await.expect("the lease is there");
+        // On a slow machine, all batches together can take longer than the TTL.
+        let renewal = tokio_stream::once(kelson_proto::etcdserverpb::LeaseKeepAliveRequest { id: lease });
+        let replies = registry.client().lease().lease_keep_alive(renewal).await;
+        replies.unwrap().into_inner().message().await.unwrap();
     }
     let kept = registry
         .created("/registry/events/ns/kept", "without a lease")
