@@ -3,9 +3,9 @@
 
 Each run starts three members with kubeadm's flags and mutual TLS. It ends with four events: the leader is killed, each member
 restarts, each member is defragmented, and a follower is cut off. The tables have the medians of the runs, and the chart shows
-the first pair. It needs root, ip, unshare, openssl and a quiet machine. A pair takes about 8 minutes on two cores.
+the first pair. It needs root, ip, unshare, openssl and a quiet machine. A pair takes about 7 minutes on two cores.
 
-With --simultaneous, both stores get only the fixed rate, at the same time. The ratio of their CPU time then does not depend on
+With --simultaneous, both stores get only a fixed rate, at the same time. The ratio of their CPU time then does not depend on
 the machine's varying speed.
 """
 
@@ -26,6 +26,8 @@ from sandbox import RunError, Sandboxes
 
 BAR_CHARACTERS = 30
 REDRAW_SECONDS = 0.5
+# Two kube-apiservers at the full rate saturate two cores. The stores then batch their writes, and requests can time out.
+SIMULTANEOUS_RATE = 20
 
 
 class ProgressBar:
@@ -99,7 +101,7 @@ def main() -> int:
     parser.add_argument("--objects", type=int, default=20_000, metavar="N", help="objects to create and list (default: 20000)")
     parser.add_argument("--no-events", action="store_true", help="leave out the four events and the chart")
     parser.add_argument("--simultaneous", action="store_true", help="load both stores at once, and compare only their CPU time")
-    parser.add_argument("--rate", type=int, default=RATE, metavar="N", help=f"with --simultaneous, of each verb per second (default: {RATE})")
+    parser.add_argument("--rate", type=int, metavar="N", help=f"with --simultaneous, of each verb per second (default: {SIMULTANEOUS_RATE})")
     arguments = parser.parse_args()
     *stores, apiserver = (path.resolve() for path in (arguments.a, arguments.b, arguments.kube_apiserver))
     for binary in (*stores, apiserver):
@@ -107,14 +109,14 @@ def main() -> int:
             parser.error(f"{binary} is not an executable file")
     if arguments.pairs < 1 or arguments.objects < 100:
         parser.error("--pairs must be at least 1, and --objects at least 100")
-    if not 1 <= arguments.rate <= RATE or (arguments.rate != RATE and not arguments.simultaneous):
+    if arguments.rate is not None and not (arguments.simultaneous and 1 <= arguments.rate <= RATE):
         parser.error(f"--rate needs --simultaneous, and must be between 1 and {RATE}")
 
     arguments.dir.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix="apiserver-", dir=arguments.dir)).resolve()
     try:
         if arguments.simultaneous:
-            compare_simultaneously(stores, apiserver, arguments.pairs, arguments.rate, directory)
+            compare_simultaneously(stores, apiserver, arguments.pairs, arguments.rate or SIMULTANEOUS_RATE, directory)
         else:
             pair = [Plan(store, apiserver, arguments.objects, has_events=not arguments.no_events) for store in stores]
             compare_alternately(pair * arguments.pairs, directory)
