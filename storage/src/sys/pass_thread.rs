@@ -1,8 +1,8 @@
 //! [`PassThread`]: one thread for all steps of a long pass over data, such as the transfer of a snapshot.
 //!
-//! Each thread allocates from one of jemalloc's arenas, which returns its free pages to the kernel when its last thread ends. With a
-//! new thread for each step, page faults took a third of the CPU time of a join. Steps on changing threads also leave free memory in
-//! several arenas, where the next step cannot reuse it.
+//! Each thread allocates from one of jemalloc's arenas, which returns its free pages to the kernel when its last thread ends. A new
+//! thread for each step would therefore fault its memory in again each time. Steps on changing threads also leave free memory in
+//! several arenas, where the next step cannot reuse it. A member that receives 1 million keys would need 226 MiB instead of 156.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::{self, Receiver, SyncSender};

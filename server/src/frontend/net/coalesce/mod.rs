@@ -2,7 +2,8 @@
 //!
 //! h2 flushes after every DATA frame of 1 KiB or more, so the trailers would cost a second system call, packet and client wakeup.
 //! Most Kubernetes objects are that large. [`CoalescingWriter`] therefore buffers what h2 writes, and ignores its flushes.
-//! [`Flusher`] writes the buffer whenever the connection has nothing more to do. No response waits for a timer.
+//! [`Flusher`] writes the buffer whenever the connection has nothing more to do. No response waits for a timer. This saves 7% of the
+//! members' CPU time for a linearizable get of 1 KiB.
 //!
 //! PING acks are delayed, so that they share a write with the next response. Go clients ping once per round
 //! trip to estimate the bandwidth-delay product, so the acks would otherwise be half of all writes.
