@@ -21,11 +21,13 @@ struct Site {
     _scratch: TempDir,
 }
 
-/// Returns the change that makes a certificate valid between these days, counted from today.
+/// Returns the change that makes a certificate valid between these days, counted from today. It ends half a day early,
+/// so that the number of whole days that it has left does not depend on how long the test takes.
 fn valid(from: i64, to: i64) -> impl FnOnce(&mut CertificateParams) {
     let now = OffsetDateTime::now_utc();
     move |params| {
-        (params.not_before, params.not_after) = (now + Duration::days(from), now + Duration::days(to))
+        params.not_before = now + Duration::days(from);
+        params.not_after = now + Duration::days(to) - Duration::hours(12);
     }
 }
 
