@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::io;
 
-use kelson_proto::peer;
 use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 use prost::Message;
@@ -49,7 +48,8 @@ pub(crate) type Response = oneshot::Receiver<Frame>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {
     Open,
-    /// Nothing has arrived for [`SILENT_TICKS`], although something was due. It is open again with the next byte.
+    /// Nothing has arrived for [`SILENT_TICKS`], although something was due. It is open again with the next byte, unless
+    /// it [needs a response](Session::needs_response).
     Silent,
     Closed,
 }
@@ -299,7 +299,12 @@ impl Session {
         loop {
             let frame = reader.require().await?;
             self.queue.lock().has_received = true;
-            self.set_silent(false);
+            if frame.kind == Kind::VoteCheck && self.needs_response() {
+                // A leader that sends vote checks sends no keepalives.
+                self.send_probe(Kind::ReadIndex);
+            } else {
+                self.set_silent(false);
+            }
             if frame.kind == Kind::Alive {
                 continue;
             }
@@ -338,7 +343,7 @@ impl Session {
             seen = total;
             self.queue.lock().tick(is_quiet);
             // A quiet interval counts towards silence only if the peer owes a frame.
-            quiet_ticks = if is_quiet && self.probe(has_keepalives) {
+            quiet_ticks = if (is_quiet || self.needs_response()) && self.probe(has_keepalives) {
                 quiet_ticks.saturating_add(1)
             } else {
                 0
@@ -355,14 +360,27 @@ impl Session {
         if !has_keepalives && self.purpose != Purpose::Forward {
             return !self.queue.lock().owed.is_empty();
         }
+        self.send_probe(match has_keepalives {
+            true => Kind::Alive,
+            false => Kind::ReadIndex,
+        });
+        true
+    }
+
+    /// Queues a frame of `kind` with an empty body. As a read index request, that has the token 0.
+    fn send_probe(&self, kind: Kind) {
         // The frames that fill the queue are probes enough.
         if self.has_capacity() {
-            drop(match has_keepalives {
-                true => self.send(Kind::Alive, ()),
-                false => self.send(Kind::ReadIndex, peer::ReadIndexRequest::default()),
-            });
+            drop(self.send(kind, ()));
         }
-        true
+    }
+
+    /// Whether this is a silent forwarding connection, which only a keepalive or a response opens again.
+    ///
+    /// The leader sends vote checks unasked, so they do not show that this member's bytes arrive. After an outage, TCP can
+    /// take seconds to resume sending those bytes, and a new connection works sooner.
+    fn needs_response(&self) -> bool {
+        self.purpose == Purpose::Forward && *self.status.borrow() == Status::Silent
     }
 
     fn set_silent(&self, is_silent: bool) {
@@ -386,6 +404,7 @@ mod tests {
     use std::time::Duration;
 
     use futures::FutureExt;
+    use kelson_proto::peer;
     use tokio::time::{interval, sleep};
 
     use super::*;
@@ -393,8 +412,16 @@ mod tests {
 
     const TICK: Duration = Duration::from_millis(500);
 
-    /// Runs `test` on the two ends of a connection.
+    /// Runs `test` on the two ends of a connection for appends.
     async fn connected(has_keepalives: bool, test: impl AsyncFnOnce(&Session, Inbound)) {
+        connected_for(Purpose::Append, has_keepalives, test).await;
+    }
+
+    async fn connected_for(
+        purpose: Purpose,
+        has_keepalives: bool,
+        test: impl AsyncFnOnce(&Session, Inbound),
+    ) {
         let (near, far) = tokio::io::duplex(4096);
         let [near, far] = [near, far].map(|stream| {
             let (reader, writer) = tokio::io::split(stream);
@@ -405,7 +432,7 @@ mod tests {
             ..near
         };
         let inbound = Inbound::new(far.reader, far.writer, has_keepalives.then(|| interval(TICK)));
-        let session = Session::new(Purpose::Append, 0);
+        let session = Session::new(purpose, 0);
         let driven = async {
             session.drive(near, interval(TICK)).await;
             session.close();
@@ -483,6 +510,31 @@ mod tests {
             let response = session.request(Kind::VoteCheck, check(1)).unwrap();
             echo(&mut inbound).await;
             response.await.unwrap();
+            assert_eq!(status(session), Status::Open);
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_vote_check_leaves_a_forwarding_connection_silent_until_the_leader_responds() {
+        connected_for(Purpose::Forward, true, async |session, mut inbound| {
+            session.until(Status::Silent).await;
+            inbound.writer.put(Kind::VoteCheck, &check(1));
+            inbound.writer.flush().await.unwrap();
+            sleep(2 * TICK).await;
+            assert_eq!(status(session), Status::Silent);
+
+            let probe = loop {
+                let frame = inbound.reader.require().await.unwrap();
+                if frame.kind != Kind::Alive {
+                    break frame;
+                }
+            };
+            assert_eq!(probe.kind, Kind::ReadIndex);
+            assert_eq!(probe.message::<peer::ReadIndexRequest>().unwrap().token, 0);
+            inbound.writer.put(Kind::ReadIndexReply, &());
+            inbound.writer.flush().await.unwrap();
+            sleep(2 * TICK).await;
             assert_eq!(status(session), Status::Open);
         })
         .await;
