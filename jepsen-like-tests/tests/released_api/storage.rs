@@ -576,6 +576,7 @@ async fn revision() {
 
 async fn snapshot() {
     let _: Result<ImageReader, Fault> = ImageReader::create(any::<Arc<dyn Disk>>(), any::<&Path>());
+    let _: &(dyn Send + Sync) = &any::<ImageReader>();
     let _: Result<(), Fault> = ImageReader::feed(any::<&mut ImageReader>(), any::<Bytes>());
     let _: Result<Meta, Fault> = ImageReader::finish(any::<ImageReader>());
     let _: Result<ImageWriter, Fault> = ImageWriter::new(any::<&Tables>());

@@ -7,6 +7,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 
+use parking_lot::Mutex;
+
 use super::throttle;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -20,7 +22,9 @@ pub struct PassThread {
 }
 
 /// The result of a step that has been handed to a [`PassThread`].
-pub(crate) struct Pending<T>(Receiver<std::thread::Result<T>>);
+///
+/// The mutex is never locked. It makes this type `Sync`, and with it the public types that hold one.
+pub(crate) struct Pending<T>(Mutex<Receiver<std::thread::Result<T>>>);
 
 impl PassThread {
     /// Starts a thread called `name` for a pass over `bytes` of data, which decide [its priority](throttle::lower_priority). If no
@@ -50,20 +54,20 @@ impl PassThread {
             Some(jobs) => jobs.send(Box::new(job)).expect("the thread outlives its handles"),
             None => job(),
         }
-        Pending(result)
+        Pending(Mutex::new(result))
     }
 }
 
 impl<T> Pending<T> {
     /// Blocks until the step has ended. A panic of the step continues here.
     pub(crate) fn wait(self) -> T {
-        let result = self.0.recv().expect("the thread runs every step");
+        let result = self.0.into_inner().recv().expect("the thread runs every step");
         result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Blocks until the step has ended, and ignores how.
     pub(crate) fn discard(self) {
-        drop(self.0.recv());
+        drop(self.0.into_inner().recv());
     }
 }
 
