@@ -241,8 +241,22 @@ pub(super) fn is_refused(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Whether `error` says that an established connection has failed.
-pub(super) fn is_broken(error: &(dyn Error + Send + Sync + 'static)) -> bool {
+fn is_broken(error: &(dyn Error + Send + Sync + 'static)) -> bool {
     causes(error).any(|cause| cause.is::<hyper::Error>() || cause.is::<h2::Error>())
+}
+
+/// Returns the advice to append to the message of `error`, if a missing client certificate may be its cause. Otherwise the text is empty.
+///
+/// In TLS 1.3, the member's refusal follows the handshake, and the end of the connection can hide it.
+pub(super) fn certificate_advice(
+    access: &Access,
+    url: &Url,
+    error: &(dyn Error + Send + Sync + 'static),
+) -> &'static str {
+    match access.tls.key_pair.is_none() && url.is_tls() && is_broken(error) {
+        true => " (if the member requires a client certificate, give --cert and --key)",
+        false => "",
+    }
 }
 
 /// Returns the cause of `error` with its remedy, if no trusted CA has signed the member's certificate.
@@ -319,7 +333,7 @@ impl Blocking {
                 Ok(()) => leaderless = leaderless.or(Some(client)),
                 Err(status) => failures.push(match client.runtime.block_on(setup_mistake(url, &status)) {
                     Some(mistake) => format!("{url}: {mistake}"),
-                    None => client.failure(&status),
+                    None => client.failure(&status) + certificate_advice(access, url, &status),
                 }),
             }
         }

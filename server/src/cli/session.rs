@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-use super::connection::{is_broken, is_refused, setup_mistake};
+use super::connection::{certificate_advice, is_refused, setup_mistake};
 use super::output::CommandError;
 use crate::api::client::{Access, Client, Dialer, Reply, cause, within};
 use crate::config::urls::Url;
@@ -314,7 +314,6 @@ async fn until<T>(deadline: Instant, limit: Duration, reply: impl Reply<T>) -> R
 async fn choose(dialer: &Dialer, endpoints: &[Url]) -> Result<(Client, bool), (String, bool)> {
     // Once a member has responded, silent endpoints must leave half of the time for the request itself.
     let halftime = Instant::now() + dialer.access.timeout / 2;
-    let lacks_certificate = dialer.access.tls.key_pair.is_none();
     let probed = async |url| {
         let client = dialer.client(&Handle::current(), url);
         let is_learner = within(dialer.access.timeout, probe(&client, endpoints.len() > 1)).await;
@@ -335,12 +334,9 @@ async fn choose(dialer: &Dialer, endpoints: &[Url]) -> Result<(Client, bool), (S
                 may_be_starting |= is_refused(&status);
                 causes.push(match setup_mistake(&client.url, &status).await {
                     Some(mistake) => format!("{}: {mistake}", client.url),
-                    // In TLS 1.3, the member's refusal follows the handshake, and the end of the connection can hide it.
-                    None if lacks_certificate && client.url.is_tls() && is_broken(&status) => format!(
-                        "{} (if the member requires a client certificate, give --cert and --key)",
-                        failure(&client, &status)
-                    ),
-                    None => failure(&client, &status),
+                    None => {
+                        failure(&client, &status) + certificate_advice(&dialer.access, &client.url, &status)
+                    }
                 });
             }
         }

@@ -10,7 +10,7 @@ use kelson_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 
 use crate::api::client::{Access, Dialer};
-use crate::cli::connection::setup_mistake;
+use crate::cli::connection::{certificate_advice, setup_mistake};
 use crate::config::urls::Url;
 use crate::frontend::http::wait::Wait;
 use crate::frontend::status_page::report::{Failure, Login, Report, Session};
@@ -79,6 +79,7 @@ impl Reports {
             setup_mistake(url, &*error).await.unwrap_or_else(|| {
                 let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
                 causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+                    + certificate_advice(&self.dialer.access, url, &*error)
             }),
         ))
     }
