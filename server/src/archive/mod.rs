@@ -11,7 +11,7 @@
 //!
 //! `docs/internals/archive-format.md` specifies the files and the protocol.
 
-mod azure;
+pub(crate) mod azure;
 pub(crate) mod bucket;
 pub(crate) mod catalog;
 pub(crate) mod client;

@@ -315,6 +315,11 @@ fn a_command_that_fails_changes_nothing() {
             kelson init c --archive-url az://container/path",
             "has both",
         ),
+        (
+            "export AZURE_STORAGE_ACCOUNT_NAME=a AZURE_STORAGE_SAS_TOKEN='https://a.example.com/c?sv=1&sig=new'
+            kelson init c --archive-url az://container/path",
+            "must be the query of a signed URL",
+        ),
         ("kelson certs revoke c nobody", "knows no certificate"),
         ("kelson certs revoke c m1", "knows no certificate"),
         ("kelson certs revoke c client-ca", "invalid name"),

@@ -72,13 +72,7 @@ fn credentials(variables: &Variables) -> Result<Vec<(Key, Option<&str>)>, String
         return application(variables, "AZURE_CLIENT_SECRET", (Key::ClientSecret, secret));
     }
     if let Some(token) = word_of(variables, "AZURE_STORAGE_SAS_TOKEN")? {
-        let pairs = split_sas(token).unwrap_or_default();
-        if token.contains("://") || !pairs.iter().any(|(name, _)| name == "sig") {
-            return Err(
-                "AZURE_STORAGE_SAS_TOKEN must be the query of a signed URL, such as sv=...&sig=..."
-                    .to_owned(),
-            );
-        }
+        check_sas_token(token)?;
         return Ok(vec![(Key::SasKey, Some(token))]);
     }
     // The library reads this one from the environment itself.
@@ -89,6 +83,17 @@ fn credentials(variables: &Variables) -> Result<Vec<(Key, Option<&str>)>, String
         (Key::MsiEndpoint, endpoint),
         (Key::ClientId, word_of(variables, "AZURE_CLIENT_ID")?),
     ])
+}
+
+/// Checks the form of a shared access signature. Azure's portal shows that token next to the whole URL, which is easily copied instead.
+pub(crate) fn check_sas_token(token: &str) -> Result<(), String> {
+    let pairs = split_sas(token).unwrap_or_default();
+    if token.contains("://") || !pairs.iter().any(|(name, _)| name == "sig") {
+        return Err(
+            "AZURE_STORAGE_SAS_TOKEN must be the query of a signed URL, such as sv=...&sig=...".to_owned(),
+        );
+    }
+    Ok(())
 }
 
 /// Returns the settings of an application in Microsoft Entra ID, whose `proof` of identity is from the variable `name`.

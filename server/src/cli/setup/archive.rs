@@ -4,6 +4,7 @@
 
 use super::directory::Directory;
 use super::environment::{self, quoted};
+use crate::archive::azure::check_sas_token;
 use crate::archive::google::credential_file::{CredentialFile, Kind, PATH_VARIABLE};
 use crate::cli::arguments::Arguments;
 use crate::config::archive::{Location, Provider};
@@ -108,6 +109,9 @@ impl Archive {
             return Err(format!(
                 "the environment has both {one} and {other}; unset the one that the members must not use"
             ));
+        }
+        if let Some((name, _)) = (variables.iter()).find(|(name, _)| *name == "AZURE_STORAGE_SAS_TOKEN") {
+            check_sas_token(arguments.variable(name).unwrap_or_default())?;
         }
         let file = match provider {
             Some(Provider::Google) => CredentialFile::named_by(|name| arguments.variable(name))?,
