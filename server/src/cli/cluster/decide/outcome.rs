@@ -2,7 +2,9 @@
 
 use super::situation::{Asked, Situation, Standing};
 use super::{membership, quorum};
-use crate::cli::cluster::world::{Condition, Data, Host, Intent, Machine, Next, Reach, Restarts};
+use crate::cli::cluster::world::{
+    Condition, Data, Entry, Host, Intent, Machine, Next, Reach, Restarts, Suffrage,
+};
 
 /// Waits for what may still change by itself, and then lists what differs from the directory.
 pub(super) fn of(situation: &Situation<'_>) -> Next {
@@ -108,6 +110,7 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
     };
     let restart = restart_of_hung(situation)
         .or_else(|| return_of_leaver(situation))
+        .or_else(|| return_of_unlisted_voter(situation))
         .map(|advice| advice + ". ")
         .unwrap_or_default();
     format!(
@@ -124,6 +127,22 @@ fn return_of_leaver(situation: &Situation<'_>) -> Option<String> {
     let name = &situation.asked().find(is_leaver)?.machine.name;
     Some(format!(
         "{name} still has its data, so first take it back with {}",
+        situation.command("add", &format!("{name}=ADDRESS"))
+    ))
+}
+
+/// Returns the advice to take back a voter that the cluster has and the directory lacks, if there is one. An interrupted removal
+/// leaves such a member stopped and with its data, and only the command that removes it asks its machine.
+fn return_of_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
+    let view = situation.newest()?;
+    let is_unlisted = |entry: &&Entry| {
+        entry.suffrage == Suffrage::Voter
+            && !situation.is_in_directory(view, entry)
+            && !situation.is_dismissed(entry)
+    };
+    let name = view.members.iter().find(is_unlisted)?.label();
+    Some(format!(
+        "The cluster also has the voter {name}, which the directory lacks. If you have interrupted its removal, first take it back with {}",
         situation.command("add", &format!("{name}=ADDRESS"))
     ))
 }

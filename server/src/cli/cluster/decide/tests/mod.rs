@@ -267,6 +267,7 @@ fn a_member_whose_removal_was_interrupted_can_be_taken_back_for_the_quorum() {
     assert!(advises_add(operator.run(&APPLY)));
     strike(&mut operator.model, 1, Fault::Off);
     (0..4).for_each(|_| operator.model.tick());
+    assert!(advises_add(operator.run(&APPLY)));
     assert!(advises_add(operator.run(&Command::Remove(2))));
     operator.run(&Command::Add(2));
     assert!(operator.model.serves(0) && operator.model.serves(2));
