@@ -155,8 +155,9 @@ def reach_production(site: Site) -> None:
     expect("health", site.workstation.run(f"curl -sSf --cacert client-ca.crt {client} https://10.0.0.1:2379/health"))
     for credentials in ("", peer, "--cert m2/server.crt --key m2/server.key"):
         site.fails(f"curl -sS --cacert client-ca.crt {credentials} https://10.0.0.1:2379/health")
-    for _ in range(10):
-        expect("give --cert and --key", site.fails("env -u ETCDCTL_CERT -u ETCDCTL_KEY kelson get key"))
+    # The error of the connection differs between tries.
+    for command in ("get key", "snapshot save refused.db", "status") * 10:
+        expect("give --cert and --key", site.fails(f"env -u ETCDCTL_CERT -u ETCDCTL_KEY kelson {command}"))
     expect("unknown ca", site.fails(f"curl -sS --cacert peer-ca.crt {client} https://10.0.0.1:2380/version"))
     expect("kelson_auth_enabled 1", site.workstation.run("curl -sSf http://10.0.0.1:2381/metrics"))
 
@@ -284,6 +285,7 @@ def change_a_setting_while_members_are_down(site: Site) -> None:
     site.machines[2].run("rm /etc/kelson/*")
     expect("not a member", site.fails("./push m1 m9"))
     expect("ETCD_QUOTA_BACKEND_BYTES", site.fails("kelson cluster apply . --set ETCD_QUOTA_BACKEND_BYTES=8gigs"))
+    expect("add a unit", site.fails("kelson cluster apply . --set ETCD_QUOTA_BACKEND_BYTES=8"))
     site.follow("Change a setting 1")
     expect("nothing to change", site.follow("Upgrade 1"))
 

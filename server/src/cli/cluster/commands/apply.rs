@@ -85,6 +85,11 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
                 "{name} is no setting; did you mean {intended}?"
             )));
         }
+        if name == "ETCD_QUOTA_BACKEND_BYTES" && lacks_unit(value) {
+            return Err(CommandError::Syntax(format!(
+                "a quota of {value} bytes would refuse the cluster's writes; add a unit, as in 8GiB"
+            )));
+        }
         if name == "ETCD_INITIAL_CLUSTER_STATE" {
             return Err(CommandError::syntax(
                 "ETCD_INITIAL_CLUSTER_STATE records whether the cluster has run, and cannot be set",
@@ -103,6 +108,11 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         Restarts::ForReason,
         shared::consent(arguments)?,
     )
+}
+
+/// Whether `quota` is a bare number below 1 MiB, which was likely meant as GiB or MiB. A member accepts it as bytes, as etcd does.
+fn lacks_unit(quota: &str) -> bool {
+    quantity::integer(quota).is_ok_and(|bytes| (1..1 << 20).contains(&bytes))
 }
 
 /// Returns the variable of a flag if `name` is that variable in the wrong case, or with a missing or mistyped prefix. A member would
@@ -204,6 +214,16 @@ fn push(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_small_bare_quota_lacks_its_unit() {
+        for quota in ["8", "8192"] {
+            assert!(lacks_unit(quota), "{quota}");
+        }
+        for quota in ["", "0", "-1", "8GiB", "64KiB", "8B", "1048576", "8589934592"] {
+            assert!(!lacks_unit(quota), "{quota}");
+        }
+    }
 
     #[test]
     fn a_slip_in_the_prefix_of_a_setting_is_recognized_and_other_variables_are_not() {
