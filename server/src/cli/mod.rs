@@ -152,11 +152,15 @@ pub fn main() -> ExitCode {
         Some(handover::protocol::AGENT_COMMAND) => return handover::agent::main(),
         _ => &words[..],
     };
-    let code = match names_a_command(words) {
+    let is_command = names_a_command(words);
+    let code = match is_command {
         true => run(words, &environment()),
         false => daemon::run(words, &environment(), &KELSON),
     };
     crate::logging::flush();
+    if !is_command && code == ExitCode::SUCCESS {
+        crate::member::server::systemd::end_by_signal_if_service();
+    }
     code
 }
 

@@ -1,6 +1,7 @@
 //! Members that start, serve and stop.
 
 use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
 use kelson_launcher::client::text;
@@ -237,6 +238,28 @@ async fn the_service_manager_is_told_once_clients_are_served() {
         .unwrap();
     assert_eq!(&buffer[..length], b"READY=1");
     daemon.stop().await;
+}
+
+/// The unit does not restart a member that exits with 0, so a stray signal must end it in another way.
+#[tokio::test]
+async fn only_the_main_process_of_a_service_ends_by_its_signal() {
+    for (started, signal, expected) in [
+        ("$$", libc::SIGTERM, (None, Some(libc::SIGTERM))),
+        ("$$", libc::SIGINT, (None, Some(libc::SIGINT))),
+        ("$PPID", libc::SIGTERM, (Some(0), None)),
+    ] {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut shell = tokio::process::Command::from(kelson_launcher::command("sh"));
+        shell.args(["-c", &format!(r#"SYSTEMD_EXEC_PID={started} exec "$0" "$@""#)]);
+        shell.arg(crate::KELSON);
+        shell.args(Ports::free().flags(&scratch.path().join("data")));
+        let mut daemon = Daemon::spawn(shell);
+        daemon.line("ready to serve client requests").await;
+        daemon.signal(signal);
+        let status = daemon.end().await;
+        assert_eq!((status.code(), status.signal()), expected, "{:#?}", daemon.seen);
+        assert_eq!(messages(&daemon.seen).last(), Some(&"closed etcd server"));
+    }
 }
 
 /// Both thresholds were parsed once and then forgotten.
