@@ -155,6 +155,7 @@ impl Cluster {
             removed_members: self.directory_log().removed_members(),
             lockout: self.credentials.lockout.clone(),
             has_unfinished_restore: self.has_unfinished_restore,
+            skips_reconfig_check: self.sites.iter().any(|site| site.facts.skips_reconfig_check()),
             machines,
         }
     }

@@ -23,6 +23,8 @@ pub(super) struct World {
     pub lockout: Option<String>,
     /// Whether the directory records a restore that has replaced the data of some machines, and may go on.
     pub has_unfinished_restore: bool,
+    /// Whether a member runs with `--strict-reconfig-check=false`, and so accepts a replica with any quorum.
+    pub skips_reconfig_check: bool,
     pub machines: Vec<Machine>,
 }
 

@@ -1,6 +1,6 @@
 //! Removes and adds the members that the command line names, one at a time.
 
-use super::quorum::{can_spare, majority, serving_without, voter_count};
+use super::quorum::{can_spare, connected_voters, majority, serving_without, voter_count};
 use super::situation::{Asked, Situation, Standing};
 use super::{outcome, restarts};
 use crate::cli::deployment::cluster::world::{Condition, Entry, Intent, Role, Step, Suffrage};
@@ -165,14 +165,12 @@ fn can_add(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
             && is_starting
     };
     let voters = voter_count(situation);
+    let serving = serving_without(situation, None);
     // The leader needs as many connected voters for a replica as for a voter. So a replica waits for the
-    // voters that the run starts anyway. After that, the leader decides: it may reach voters that ssh does
-    // not.
-    let voters_after_addition = if asked.machine.role == Role::Replica && !others_are_coming(situation) {
-        voters
-    } else {
-        voters + 1
-    };
-    !situation.asked().any(is_joining)
-        && (voters == 1 || serving_without(situation, None) >= majority(voters_after_addition))
+    // voters that the run starts anyway. After that, the voters that ssh does not reach count too.
+    let takes_replica = asked.machine.role == Role::Replica
+        && !others_are_coming(situation)
+        && serving >= majority(voters)
+        && (situation.world.skips_reconfig_check || connected_voters(situation) >= majority(voters + 1));
+    !situation.asked().any(is_joining) && (voters == 1 || serving >= majority(voters + 1) || takes_replica)
 }

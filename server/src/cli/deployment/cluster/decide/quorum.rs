@@ -57,6 +57,17 @@ pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&
     views.iter().map(group_size).max().unwrap_or(0)
 }
 
+/// Returns the most voters that a serving member is connected to, whether or not their machines were asked.
+pub(super) fn connected_voters(situation: &Situation<'_>) -> usize {
+    let is_connected_voter = |entry: &&Entry| entry.suffrage == Suffrage::Voter && entry.is_connected;
+    let serving_machines = situation.asked().filter(|asked| asked.host.is_serving());
+    serving_machines
+        .filter_map(|asked| asked.host.view.as_ref())
+        .map(|view| view.members.iter().filter(is_connected_voter).count())
+        .max()
+        .unwrap_or(0)
+}
+
 /// Whether the cluster keeps a serving quorum without the member of `machine`.
 pub(super) fn can_spare(situation: &Situation<'_>, machine: usize) -> bool {
     let entry = situation.entry(&situation.world.machines[machine]);

@@ -10,6 +10,7 @@ use crate::cli::deployment::cluster::world::{Data, Identity};
 use crate::cli::deployment::setup::env_file::{self, Variables};
 use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
 use crate::cli::deployment::setup::trust_log::Log;
+use crate::config::flags::go_value;
 
 /// The state of a machine's files and of its service. It has no `Debug`, because it holds keys.
 #[derive(Clone, Default)]
@@ -118,6 +119,13 @@ impl Facts {
     pub(crate) fn setting(&self, name: &str) -> Option<&str> {
         let from_file = || self.settings.as_ref()?.get(name);
         self.flattened.get(name).or_else(from_file).map(String::as_str)
+    }
+
+    /// Whether the machine's own settings turn `--strict-reconfig-check` off.
+    pub(crate) fn skips_reconfig_check(&self) -> bool {
+        self.setting("ETCD_STRICT_RECONFIG_CHECK")
+            .map(go_value::parse_bool)
+            == Some(Ok(false))
     }
 
     /// Returns the data directory that the machine's own settings name.

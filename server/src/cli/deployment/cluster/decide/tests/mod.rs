@@ -275,6 +275,30 @@ fn a_stopped_voter_starts_before_a_replica_that_the_leader_would_refuse() {
 }
 
 #[test]
+fn a_replica_is_refused_before_any_step_only_if_the_leader_would_refuse_it() {
+    for (voters, fault, is_refused) in [
+        (3, Fault::Off, true),
+        (3, Fault::NoLogin, false),
+        (4, Fault::Off, false),
+    ] {
+        let mut operator = running(&vec![Voter; voters]);
+        strike(&mut operator.model, 2, fault);
+        operator.model.computers[voters].role = Replica;
+        let ending = operator.run(&Command::Add(voters));
+        let context = format!(
+            "{voters} voters, {fault:?}: {ending:?} after {:?}",
+            operator.steps
+        );
+        assert_eq!(operator.steps.is_empty(), is_refused, "{context}");
+        assert_eq!(
+            operator.steps.contains(&Step::AddMember(voters)),
+            !is_refused,
+            "{context}"
+        );
+    }
+}
+
+#[test]
 fn the_plan_warns_only_of_a_member_that_may_be_removed_while_it_serves() {
     for (voters, stopped, warns) in [(2, 0, true), (3, 0, false), (4, 1, true), (5, 1, false)] {
         let mut operator = running(&vec![Voter; voters]);
