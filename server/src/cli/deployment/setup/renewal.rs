@@ -31,7 +31,23 @@ pub(super) fn renew(
         .expiry()
         .unix_timestamp();
     trust_log::record_for(directory, member, Change::Renewed { file, expiry })?;
-    further.iter().try_for_each(|name| {
+    record_names(directory, member, further)
+}
+
+/// Plans to give the server certificate of `member` the `names` that the other members have already. Only this
+/// copy may be behind, so no renewal is logged, which would make the current copies look outdated.
+pub(super) fn catch_up_with_names(
+    directory: &mut Directory,
+    authority: &Authority,
+    member: &str,
+    names: &[Address],
+) -> anyhow::Result<()> {
+    renew_unlogged(directory, authority, &format!("{member}/server.crt"), names)?;
+    record_names(directory, member, names)
+}
+
+fn record_names(directory: &mut Directory, member: &str, names: &[Address]) -> anyhow::Result<()> {
+    names.iter().try_for_each(|name| {
         trust_log::record_for(
             directory,
             member,

@@ -64,6 +64,7 @@ pub(super) fn undone_change(
         .zip(machines)
         .filter(|(site, _)| site.intent != Intent::Leave);
     let members: Vec<_> = present_sites.clone().map(|(site, _)| &site.wanted).collect();
+    let serving_views: Vec<_> = machines.iter().filter_map(Machine::serving_view).collect();
     let asked_sites = present_sites
         .filter(|(_, machine)| machine.host().is_some())
         .map(|(site, _)| site);
@@ -79,6 +80,7 @@ pub(super) fn undone_change(
             wanted: &site.wanted,
             facts: &site.facts,
             members: &members,
+            serving_views: &serving_views,
             own_serial,
         };
         let own_scope = if site.intent.is_managed() {

@@ -12,7 +12,7 @@ use crate::cli::deployment::setup::env_file::{changed_names, parse_leniently};
 use crate::cli::deployment::setup::environment::{CLUSTER_STATE, with_setting};
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
 use crate::cli::deployment::setup::settings::{Files, delivered_path};
-use crate::cli::deployment::setup::trust_log;
+use crate::cli::deployment::setup::trust_log::{self, Change};
 
 /// The variable with which `recover` starts its survivor once.
 pub(crate) const FORCE: &str = "ETCD_FORCE_NEW_CLUSTER";
@@ -52,7 +52,10 @@ pub(super) fn of(
         .iter()
         .chain(member.variables.values())
         .filter_map(|path| delivered_path(Path::new(path)));
+    // A copy that has missed the file's replacement has only the former credentials.
+    let missed = wanted.log().missed(&facts.trust_log);
     let lost_files: Files = needed_paths
+        .filter(|file| !missed.changes().any(|change| change == Change::Replaced { file }))
         .filter(|path| !facts.digests.contains_key(path) && !files.contains_key(path))
         .filter_map(|path| Some((path.clone(), wanted.files.get(&path)?.clone())))
         .collect();

@@ -9,7 +9,7 @@ use super::undone::Comparison;
 use super::{ownership, start, target};
 use crate::cli::deployment::cluster::desired::{self, Layout, Member, Scope};
 use crate::cli::deployment::cluster::remote::facts::{Facts, Listener};
-use crate::cli::deployment::cluster::world::{Condition, Data, Identity};
+use crate::cli::deployment::cluster::world::{Condition, Data, Entry, Identity, Suffrage, View};
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::Directory;
 use crate::cli::deployment::setup::trust_log::Log;
@@ -300,6 +300,7 @@ fn undone_change(wanted: &Member, facts: &Facts, scope: Scope) -> Option<String>
         wanted,
         facts,
         members: &[wanted],
+        serving_views: &[],
         own_serial: None,
     }
     .undone_change(scope)
@@ -357,6 +358,56 @@ fn an_older_copy_is_refused_only_where_it_would_undo_a_change() {
             .unwrap()
             .contains("newest data key")
     );
+}
+
+#[test]
+fn an_addition_that_the_cluster_has_refused_outdates_no_copy() {
+    const URL: &str = "https://10.0.0.4:2380";
+    let wanted = member();
+    let mut facts = running(&wanted);
+    facts.trust_log = Log::parse(format!("member r at {URL} #1\n").as_bytes());
+    for (listed_url, is_outdated) in [(URL, true), ("https://10.0.0.1:2380", false)] {
+        let entry = Entry {
+            id: "1".to_owned(),
+            name: String::new(),
+            peer_urls: vec![listed_url.to_owned()],
+            suffrage: Suffrage::Learner,
+            is_connected: false,
+        };
+        let view = View {
+            members: vec![entry],
+            ..View::default()
+        };
+        let comparison = Comparison {
+            wanted: &wanted,
+            facts: &facts,
+            members: &[&wanted],
+            serving_views: &[&view],
+            own_serial: None,
+        };
+        assert_eq!(comparison.undone_change(Scope::Everything).is_some(), is_outdated);
+    }
+}
+
+#[test]
+fn lost_credentials_come_only_from_a_copy_that_has_the_newest() {
+    let scratch = new_directory();
+    let settings = scratch.path().join("m1/kelson.env");
+    let text = std::fs::read_to_string(&settings).unwrap();
+    std::fs::write(
+        settings,
+        text + "GOOGLE_APPLICATION_CREDENTIALS=/etc/kelson/google.json\n",
+    )
+    .unwrap();
+    std::fs::write(scratch.path().join("m1/google.json"), "{}").unwrap();
+    let wanted = read_member(scratch.path()).unwrap();
+    let mut facts = running(&wanted);
+    facts.digests.remove("google.json");
+    for (log, is_delivered) in [("", true), ("replaced google.json #1\n", false)] {
+        facts.trust_log = Log::parse(log.as_bytes());
+        let target = target::of(&wanted, &facts, Scope::Nothing, &[]).unwrap();
+        assert_eq!(target.files.contains_key("google.json"), is_delivered);
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use crate::base::key_text::bounded;
 use crate::cli::deployment::cluster::desired::{Member, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
+use crate::cli::deployment::cluster::world::View;
 use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::clients::{self, Issued};
 use crate::cli::deployment::setup::digest::sha256_hex;
@@ -18,6 +19,8 @@ pub(super) struct Comparison<'a> {
     pub facts: &'a Facts,
     /// The directory's members, without those that were removed.
     pub members: &'a [&'a Member],
+    /// The reports of the members that serve.
+    pub serving_views: &'a [&'a View],
     /// The hexadecimal serial number of the certificate with which the commands call the members.
     pub own_serial: Option<&'a str>,
 }
@@ -71,11 +74,19 @@ impl Comparison<'_> {
                 let member = self.members.iter().find(|member| member.name == name);
                 let agrees = match (member, peer_url) {
                     (Some(member), Some(url)) => member.peer_urls.iter().any(|own| own == url),
-                    (member, url) => member.is_none() && url.is_none(),
+                    (None, Some(url)) => self.lacks_member_at(url),
+                    (member, None) => member.is_none(),
                 };
                 !agrees && self.facts.trust_log.last_place_of(name) == Some(peer_url)
             }
         }
+    }
+
+    /// Whether the cluster serves without a member at `url`. The machines get an addition's line before the
+    /// leader is asked, so a refused or interrupted addition leaves one too.
+    fn lacks_member_at(&self, url: &str) -> bool {
+        let mut entries = self.serving_views.iter().flat_map(|view| &view.members);
+        !self.serving_views.is_empty() && !entries.any(|entry| entry.peer_urls.iter().any(|own| own == url))
     }
 
     /// Whether the member would go back to a key that a rotation has retired. The file of keys is its own

@@ -152,6 +152,13 @@ fn take_missed_changes(
                         .map(|contents| (file.to_owned(), contents.clone())),
                 );
             }
+            // The machine has lost the file, and the directory's may be the one that was replaced.
+            (Change::Replaced { file }, None) if !files.contains_key(file) => {
+                let holders = machines.iter().filter(|machine| machine.file(file).is_some());
+                let holder = holders.max_by_key(|machine| machine.source.lines_about(change).len());
+                let contents = holder.and_then(|machine| machine.file(file));
+                files.extend(contents.map(|contents| (file.to_owned(), contents.to_vec())));
+            }
             _ => {}
         }
     }

@@ -337,3 +337,32 @@ fn a_member_that_was_not_read_keeps_the_clusters_server_names_when_it_moves() {
             .is_valid_for("lb.example.com")
     );
 }
+
+#[test]
+fn names_that_an_old_copy_catches_up_with_outdate_no_other_copy() {
+    let current = Copy::new();
+    let old = current.duplicate();
+    current.run("renew --tls-san lb.example.com");
+    old.pull(&[1, 3].map(|number| current.machine(number)));
+    let certificate = Certificate::first_in(&old.read("m2/server.crt")).unwrap();
+    assert!(certificate.is_valid_for("lb.example.com"));
+    assert_eq!(old.read("m2/trust.log"), b"named lb.example.com\n");
+}
+
+#[test]
+fn credentials_that_a_machine_has_lost_come_from_the_others() {
+    let current = Copy::new();
+    current.edit("GOOGLE_APPLICATION_CREDENTIALS", "/etc/kelson/google.json");
+    let put_key = |key: &str| {
+        current.change(|directory| {
+            (1..=3).for_each(|number| directory.put(&format!("m{number}/google.json"), key));
+            trust_log::record(directory, Change::Replaced { file: "google.json" }).unwrap();
+        });
+    };
+    put_key("revoked");
+    let old = current.duplicate();
+    put_key("valid");
+    fs::remove_file(current.path().join("m2/google.json")).unwrap();
+    old.pull(&[1, 2, 3].map(|number| current.machine(number)));
+    assert_eq!(old.read("m2/google.json"), b"valid");
+}

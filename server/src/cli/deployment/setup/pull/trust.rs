@@ -91,7 +91,7 @@ pub(super) fn plan_unread_member(directory: &mut Directory, name: &str, backup: 
         let mut missing_names = server_names::shared_by(directory, &others)?;
         missing_names.retain(|name| !leaf.is_valid_for(&name.to_string()));
         if !missing_names.is_empty() && authority.has_issued(leaf) {
-            renewal::renew(directory, &authority, &path, &missing_names)?;
+            renewal::catch_up_with_names(directory, &authority, name, &missing_names)?;
         }
     }
     Ok(())
