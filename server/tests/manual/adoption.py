@@ -128,6 +128,10 @@ def machines_that_the_playbook_has_rebuilt_join_again() -> None:
     for machine in (m2, m3):
         machine.run("systemctl start --no-block etcd")
     layout.await_members(m2, m3)
+    m1.power_off()
+    assert "member.kelson" not in layout.fails(LEAVE, "may have the only copy")
+    m1.boot()
+    eventually("m1's start", lambda: m1.member_pid() != 0)
     pid = m1.member_pid()
     for command in (LEAVE, layout.adopt):
         layout.fails(command, "m3: its etcd has taken no part in the move")
@@ -424,9 +428,18 @@ def a_cluster_that_the_script_has_moved_can_leave() -> None:
         assert [machine.run(f"stat -c %U /proc/{machine.member_pid()}").strip() for machine in layout.members] == ["kelson", "kelson", "etcd"]
 
     move_all()
+    # The script of release 0.8.0 does not write this file, which blocks etcd on a machine that joins later.
+    layout.members[0].run("rm /etc/kelson/etcd-unit")
+    layout.run(f"kelson cluster pull pulled {layout.members[0].address} --yes; grep -x etcd pulled/m1/etcd-unit")
     with layout.application():
         layout.run(f"kelson cluster leave nowhere {layout.members[0].address} --yes")
         layout.serves("etcd")
+    # Only the first machine still has files of that move, and only it moves again. The etcd of the others is the cluster.
+    for machine in layout.members[1:]:
+        machine.run(f"rm -rf /var/lib/kelson/member.kelson {layout.data_dir}/member.kelson /etc/kelson/etcd-data-dir /etc/kelson/cluster.id")
+    layout.members[0].run(move[0])
+    layout.run(f"kelson cluster leave nowhere {layout.members[0].address} --yes")
+    layout.serves("etcd")
     move_all()
     layout.await_members()
     # The members' logs are equal only if none has led alone.

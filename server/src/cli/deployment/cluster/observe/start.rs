@@ -3,7 +3,7 @@
 use crate::cli::deployment::cluster::desired::Member;
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
+use crate::cli::deployment::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 
 /// Returns why `member` could not start on its machine, with the remedy. `directory` is the cluster's
 /// directory as a word of a command line.
@@ -78,8 +78,12 @@ fn taken_port(member: &Member, facts: &Facts) -> Option<String> {
     let mut addresses = member.client_listeners.iter().chain(&member.peer_listeners);
     let address =
         addresses.find(|address| facts.listeners.iter().any(|listener| listener.takes(**address)))?;
+    let page = match member.files.contains_key(ETCD_UNIT_FILE) {
+        true => "docs/migration.md#a-machine-is-rebuilt",
+        false => "docs/migration.md",
+    };
     Some(format!(
-        "another program listens on {address}, and 'ss -ltnp' on that machine names it. If that is etcd, see docs/migration.md, \
+        "another program listens on {address}, and 'ss -ltnp' on that machine names it. If that is etcd, see {page}, \
          which keeps its data. Otherwise use other machines or ports"
     ))
 }

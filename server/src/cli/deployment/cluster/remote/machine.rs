@@ -173,6 +173,11 @@ impl Remote {
             .collect())
     }
 
+    /// Returns the name of etcd's unit, if a move has blocked one.
+    pub(crate) fn blocked_unit(&mut self) -> anyhow::Result<Option<String>> {
+        Ok(self.read_at(DEFAULT_DATA_DIR, "print_blocked_units")?.pop())
+    }
+
     /// Gives the machine `id` as its [`CLUSTER_ID_FILE`], unless it has one. No step depends on that file's
     /// absence, so this needs no lock.
     pub(crate) fn leave_id(&mut self, id: &str) -> anyhow::Result<()> {

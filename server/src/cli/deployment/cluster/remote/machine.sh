@@ -391,6 +391,13 @@ stop() {
   [ -z "$PROCESS" ] || fail "the process $PID has the data open, and systemd does not manage it. End that process"
 }
 
+# Prints the name of each unit that a move has blocked. The `kelson-move` of release 0.8.0 and earlier records it nowhere else.
+print_blocked_units() {
+  for BLOCK in "$UNITS"/*.service.d/kelson.conf; do
+    if grep -q -s -x -F "ConditionPathExists=!$BLOCK" "$BLOCK"; then basename "${BLOCK%/*}" .service.d; fi
+  done
+}
+
 # The playbook of a cluster that has moved from etcd may install etcd on a machine that has joined since.
 block_etcd() {
   ETCD_UNIT=$(grep -s -x '[[:alnum:]][[:alnum:]_.@:-]*' $CONFIG/etcd-unit) || return 0

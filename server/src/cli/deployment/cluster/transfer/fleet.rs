@@ -98,11 +98,18 @@ impl Site {
         (self.process, self.has_exited) = (None, false);
     }
 
-    /// Whether the machine has data of Kelson, and has not gone back to etcd.
+    /// Whether the machine has data of Kelson, and has not gone back to etcd. A member that still waits on etcd's
+    /// files has such data only from an earlier move.
     fn is_on_kelson(&self) -> bool {
-        self.state
-            .as_ref()
-            .is_ok_and(|state| state.trace == Trace::Data && state.in_charge != Some(Server::Etcd))
+        self.state.as_ref().is_ok_and(|state| {
+            let has_etcds_files = state.data.is_some_and(|data| data.format == Server::Etcd);
+            state.trace == Trace::Data
+                && match state.in_charge {
+                    Some(Server::Etcd) => false,
+                    Some(Server::Kelson) => !has_etcds_files,
+                    None => true,
+                }
+        })
     }
 
     /// Whether the machine has an etcd that no move has touched.
@@ -306,6 +313,12 @@ impl Fleet {
     /// Returns the states of the machines that have responded.
     pub(crate) fn states(&self) -> impl Iterator<Item = &State> {
         self.sites.iter().filter_map(|site| site.state.as_ref().ok())
+    }
+
+    /// Whether no move has touched any of the machines that have responded.
+    pub(crate) fn has_only_unmoved_etcd(&self) -> bool {
+        let mut responding = self.sites.iter().filter(|site| site.state.is_ok()).peekable();
+        responding.peek().is_some() && responding.all(Site::has_unmoved_etcd)
     }
 
     /// Whether the kubelet runs the members.

@@ -65,7 +65,7 @@ impl Service {
             let used_files = UsedFiles::of(self, &settings, None);
             for path in used_files
                 .named_for_etcd(&settings)
-                .filter(|path| !account.may("-r", path))
+                .filter(|path| !path.starts_with(COPIES) && !account.may("-r", path))
             {
                 findings.warnings.push(format!(
                     "etcd's user cannot read {}. If etcd needs that file, it will not start.",

@@ -292,9 +292,14 @@ fn read_machine(ssh_user: &str, address: &str) -> anyhow::Result<Found> {
         ]
         .map(str::to_owned),
     );
-    let files = remote
+    let mut files = remote
         .own_files(&paths.into_iter().collect::<Vec<_>>())
         .map_err(unreachable)?;
+    if !files.contains_key(settings::ETCD_UNIT_FILE)
+        && let Some(unit) = remote.blocked_unit().map_err(unreachable)?
+    {
+        files.insert(settings::ETCD_UNIT_FILE.to_owned(), format!("{unit}\n").into());
+    }
     let cluster_id = match facts.data {
         Data::Of(identity) if !facts.was_removed => Some(identity.cluster_id),
         _ => None,

@@ -357,7 +357,7 @@ fn describe(
     let mut lines = plan::numbered(&steps);
     lines.push(format!("Clients will wait for about {} s. If this command is interrupted then, the cluster can stay down until you run it again.", outage.as_secs()));
     if preparation.image.is_none() {
-        lines.push("Afterwards, a playbook for etcd no longer changes the settings or the members. 'kelson cluster' does.".to_owned());
+        lines.push("Afterwards, a playbook for etcd no longer changes the settings, and must not change the members. Use 'kelson cluster' for both.".to_owned());
         match binary.build {
             Some(UNOPTIMIZED_BUILD) => report.findings.warnings.extend(binary.build_notice()),
             _ => lines.extend(binary.build_notice()),

@@ -16,7 +16,9 @@ use crate::cli::deployment::cluster::run::{Consent, tell};
 use crate::cli::deployment::cluster::transfer::checks;
 use crate::cli::deployment::cluster::transfer::fleet::Fleet;
 use crate::cli::deployment::cluster::transfer::run::{Ending, Transfer};
-use crate::cli::deployment::handover::protocol::{Manager, Request, Server};
+use crate::cli::deployment::handover::protocol::{Findings, Manager, Request, Server};
+
+const NEVER_MOVED: &str = "None of the machines that respond has run Kelson. If a playbook has rebuilt them, their etcd LACKS THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";
 
 #[rustfmt::skip]
 pub(crate) const COMMAND: Command = Command {
@@ -40,6 +42,22 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     invocation.check_directory(&mut fleet)?;
     let world = fleet.world();
     let mut lines = checks::states(&fleet);
+    // A cluster that has left, and whose machines were then rebuilt one by one, looks the same. So the run only warns.
+    if invocation.cluster_mark.is_some()
+        && invocation.unfinished_transfer().is_none()
+        && fleet.has_only_unmoved_etcd()
+    {
+        lines.push(format!("warning: {NEVER_MOVED}"));
+        let silent_machines = world.other_than(&world.matching(|_| true));
+        if !silent_machines.is_empty() {
+            let mut findings = Findings::default();
+            findings.problem(format!(
+                "{}: the machine cannot be asked, and may have the only copy of Kelson's data. The others have nothing to take back.",
+                world.names(&silent_machines)
+            ));
+            return invocation.agree(&lines, &findings).map(drop);
+        }
+    }
     if world.is_etcd_in_charge() && world.other_than(&world.serving(Server::Etcd)).is_empty() {
         if invocation.consent != Consent::DryRun {
             Record::delete(&invocation.root)?;
