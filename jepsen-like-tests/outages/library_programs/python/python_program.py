@@ -64,7 +64,7 @@ class Grpcio:
         options: dict[str, int | str] = {"grpc.lb_policy_name": "round_robin"} if len(endpoints) > 1 else {}
         if has_keepalives:
             options["grpc.keepalive_time_ms"] = KEEPALIVE_SECONDS * 1000
-            options["grpc.keepalive_timeout_ms"] = KEEPALIVE_TIMEOUT_SECONDS * 1000
+            options["grpc.keepalive_timeout_ms"] = options["grpc.http2.ping_timeout_ms"] = KEEPALIVE_TIMEOUT_SECONDS * 1000
             options["grpc.http2.max_pings_without_data"] = 0
         self._channel = grpc.aio.insecure_channel(f"ipv4:{','.join(endpoints)}", list(options.items()))
 
