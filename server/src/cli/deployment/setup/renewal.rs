@@ -34,8 +34,8 @@ pub(super) fn renew(
     record_names(directory, member, further)
 }
 
-/// Plans to give the server certificate of `member` the `names` that the other members have already. Only this
-/// copy may be behind, so no renewal is logged, which would make the current copies look outdated.
+/// Plans to give the server certificate of `member` the `names` that the other members have already. Only
+/// this copy may be behind, so no renewal is logged, which would make the current copies look outdated.
 pub(super) fn catch_up_with_names(
     directory: &mut Directory,
     authority: &Authority,

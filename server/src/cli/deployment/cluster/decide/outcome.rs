@@ -208,8 +208,14 @@ fn restart_command(situation: &Situation<'_>, names: &[&str]) -> String {
 
 /// Describes the members that do not serve.
 pub(super) fn describe_non_serving(situation: &Situation<'_>) -> String {
+    // A machine that has yet to join, or that has left, needs no repair.
+    let is_outside = |machine: &Machine| {
+        matches!(machine.intent, Intent::Join | Intent::Replace | Intent::Leave)
+            && situation.serving_view.is_some()
+            && situation.entry(machine).is_none()
+    };
     let describe = |machine: &Machine| match &machine.reach {
-        Reach::Asked(host) if host.is_serving() => None,
+        Reach::Asked(host) if host.is_serving() || is_outside(machine) => None,
         Reach::Asked(host) => Some(format!("{} {}", machine.name, state(host))),
         Reach::Unreachable(cause) | Reach::Foreign(cause) => {
             Some(format!("{} cannot be asked ({cause})", machine.name))

@@ -98,8 +98,8 @@ impl Site {
         (self.process, self.has_exited) = (None, false);
     }
 
-    /// Whether the machine has data of Kelson, and has not gone back to etcd. A member that still waits on etcd's
-    /// files has such data only from an earlier move.
+    /// Whether the machine has data of Kelson, and has not gone back to etcd. A member that still waits on
+    /// etcd's files has such data only from an earlier move.
     fn is_on_kelson(&self) -> bool {
         self.state.as_ref().is_ok_and(|state| {
             let has_etcds_files = state.data.is_some_and(|data| data.format == Server::Etcd);

@@ -42,7 +42,8 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     invocation.check_directory(&mut fleet)?;
     let world = fleet.world();
     let mut lines = checks::states(&fleet);
-    // A cluster that has left, and whose machines were then rebuilt one by one, looks the same. So the run only warns.
+    // A cluster that has left, and whose machines were then rebuilt one by one, looks the same. So the run
+    // only warns.
     if invocation.cluster_mark.is_some()
         && invocation.unfinished_transfer().is_none()
         && fleet.has_only_unmoved_etcd()

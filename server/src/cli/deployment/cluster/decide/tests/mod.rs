@@ -290,6 +290,7 @@ fn a_replica_is_refused_before_any_step_only_if_the_leader_would_refuse_it() {
             operator.steps
         );
         assert_eq!(operator.steps.is_empty(), is_refused, "{context}");
+        assert!(!context.contains("has no data"), "{context}");
         assert_eq!(
             operator.steps.contains(&Step::AddMember(voters)),
             !is_refused,
