@@ -3,7 +3,7 @@
 procedures.py runs the manual's blocks as they are written; this file has the stories around them, incidents.py those with an old directory or none,
 and adoption.py those of the move from etcd.
 
-    KELSON=<binary> [KELSON_RELEASED=<binary of 0.7.0>] [KELSON_ETCD_DIR=target/peers] [KUBE_APISERVER=<kube-apiserver>] \\
+    KELSON=<binary> [KELSON_RELEASED=<binary of the last release>] [KELSON_ETCD_DIR=target/peers] [KUBE_APISERVER=<kube-apiserver>] \\
         cluster.py [--main | --rare | --long | STORY...]
 
 Without arguments it runs the main and the rare stories. The long ones need KELSON_RELEASED. It needs root, ip, sshd,
@@ -382,6 +382,7 @@ LONG = [
     incidents.a_failure_of_ssh_splits_no_cluster,
     incidents.a_move_needs_the_peer_port,
     incidents.a_removed_member_stays_stopped,
+    incidents.a_removed_member_of_the_last_release_stays_stopped,
     incidents.an_expired_ca_and_a_lost_machine,
     adoption.an_adopted_cluster_is_managed_and_returns_later,
     adoption.the_way_back_spares_a_cluster_that_serves_and_rescues_one_that_does_not,

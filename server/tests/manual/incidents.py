@@ -142,19 +142,33 @@ def a_move_needs_the_peer_port() -> None:
     site.check(m1, m2, m4)
 
 
+def check_restart_after_signal(machine: Machine, signal: str) -> None:
+    signaled_pid = machine.member_pid()
+    machine.signal_member(signal)
+    eventually(f"a restart after SIG{signal}", lambda: machine.member_pid() not in (0, signaled_pid))
+
+
 def a_removed_member_stays_stopped() -> None:
-    """The unit lacks `RestartPreventExitStatus=`, as that of release 0.8.0 does."""
+    check_that_only_a_removal_stops(os.environ["KELSON"])
+
+
+def a_removed_member_of_the_last_release_stays_stopped() -> None:
+    check_that_only_a_removal_stops(os.environ["KELSON_RELEASED"])
+
+
+def check_that_only_a_removal_stops(binary: str) -> None:
+    """m2 and m3 run `binary`. The unit of m3 lacks `RestartPreventExitStatus=`, as that of release 0.8.0 does."""
     site = Site(3, 3)
     m1, m2, m3 = site.machines
-    install_by_hand(m3, os.environ["KELSON"])
+    install_by_hand(m2, binary)
+    install_by_hand(m3, binary)
     assert re.search("^RestartPreventExitStatus=0$", (ROOT / "deploy/systemd/kelson.service").read_text(), re.MULTILINE)
     m3.run("sed -i /RestartPreventExitStatus/d /etc/systemd/system/kelson.service")
     site.run("kelson cluster apply . --yes")
     site.put("first")
-    crashed_pid = m3.member_pid()
-    m3.signal_member("KILL")
-    eventually("a restart after the crash", lambda: m3.member_pid() not in (0, crashed_pid))
-    site.check(m1, m2, m3)
+    for machine, signal in (m3, "KILL"), (m3, "TERM"), (m2, "TERM"):
+        check_restart_after_signal(machine, signal)
+        site.check(m1, m2, m3)
     removal = "kelson member remove $(kelson member list | sed -n 's/,.* m3,.*//p')"
     eventually("the removal", lambda: site.workstation.attempt(removal)[0] == 0)
     eventually("the end of the service", lambda: is_stopped_for_good(m3))

@@ -64,8 +64,11 @@ def run_service_once() -> float | None:
     directory, umask, restart = last("WorkingDirectory", "/"), int(last("UMask", "022"), 8), last("Restart", "no")
     pause, stop_timeout = (float(last(name, default).removesuffix("s")) for name, default in (("RestartSec", "0.1"), ("TimeoutStopSec", "90")))
     final_statuses, notifies = unit.pop("RestartPreventExitStatus", []), last("Type") == "notify"
+    conditions = unit.pop("ExecCondition", [])
     unknown = [name for name in unit if not name.startswith(IGNORED)]
     assert not unknown, f"the stand-in does not know {unknown}"
+    if any(subprocess.call(shlex.split(condition), user=user.pw_uid, group=group) for condition in conditions):
+        return None
 
     NOTIFY.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
@@ -74,6 +77,8 @@ def run_service_once() -> float | None:
         notifications.settimeout(POLL_SECONDS)
         variables |= {"PATH": SEARCH_PATH, "NOTIFY_SOCKET": str(NOTIFY)}
         groups = os.getgrouplist(user.pw_name, user.pw_gid)
+        # Only the new process knows its pid.
+        command = ["/bin/sh", "-c", 'SYSTEMD_EXEC_PID=$$ exec "$0" "$@"', *command] if NAME == "kelson" else command
         process = subprocess.Popen(command, cwd=directory, env=variables, user=user.pw_uid, group=group, extra_groups=groups, umask=umask)
         if not notifies:
             RESULT.write_text("ready")

@@ -71,7 +71,16 @@ has_unit() {
 # A member that has learned of its removal exits with 0, and leaves this file. If several such members were started again, by systemd
 # or by a boot, they could form a second cluster. The drop-in covers the units of all releases.
 print_drop_in() {
-  printf '[Unit]\nConditionPathExists=!%s\n\n[Service]\nRestartPreventExitStatus=0\n' "$DATA_DIR/member/removed"
+  printf '[Unit]\nConditionPathExists=!%s\n\n[Service]\n' "$DATA_DIR/member/removed"
+  # Releases up to 0.8 also exit with 0 after a stray SIGTERM, so only the file shows their removal. A recent systemd skips the
+  # unit's conditions when it restarts a service, but runs ExecCondition.
+  case $(timeout 10 "$BINARY" --version 2> /dev/null < /dev/null) in
+    *"Kelson Version: 0."[1-8].*)
+      echo "ExecCondition=test ! -e $DATA_DIR/member/removed"
+      if grep -q -s -x RestartPreventExitStatus=0 $UNITS/kelson.service; then echo RestartPreventExitStatus=; fi
+      ;;
+    *) echo RestartPreventExitStatus=0 ;;
+  esac
 }
 
 # --- Reading
@@ -367,7 +376,7 @@ roll_back() { # KEY_FILE
   [ -e $FORMER/trust.log ] || rm -f $CONFIG/trust.log
   cp -a $FORMER/. $CONFIG
   install -d -m 0750 -g "$GROUP" $CONFIG
-  if [ -e "$BINARY.former" ]; then mv -f "$BINARY.former" "$BINARY"; fi
+  if [ -e "$BINARY.former" ]; then mv -f "$BINARY.former" "$BINARY" && install_drop_in; fi
   drop_former
   manage start --no-block kelson
 }
