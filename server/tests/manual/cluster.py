@@ -310,7 +310,7 @@ def an_upgrade_from_the_last_release() -> None:
     site.fails("kelson cluster upgrade . --yes --binary /bin/true", "is not a Kelson")
     with site.writing(*site.machines):
         site.interrupt("kelson cluster upgrade . --yes", "==> Restart")
-        site.run("kelson cluster upgrade . --yes")
+        expect("That is an upgrade", site.run("kelson cluster upgrade . --yes"))
     version = site.run("kelson version | sed -n 's/^Kelson Version: //p'").strip()
     assert {report["version"] for report in site.check(*site.machines)} == {version}
     expect("nothing to change", site.run("kelson cluster upgrade . --yes"))

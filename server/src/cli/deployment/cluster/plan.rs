@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::forecast::Forecast;
-use super::world::{Condition, Data, Host, Intent, Machine, Reach, Role, Step, THE_BINARY, World};
+use super::world::{
+    ANOTHER_BINARY, Condition, Data, Host, Intent, Machine, Reach, Role, Step, THE_BINARY, World,
+};
 
 /// Returns the state of each machine, and the steps of `forecast`.
 pub(super) fn text(world: &World, forecast: &Forecast) -> Vec<String> {
@@ -158,9 +160,15 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
     let (_, newest_version) = other_versions
         .iter()
         .max_by_key(|(_, other)| version_numbers(other))?;
+    // An interrupted upgrade can leave a member that has the binary, and lacks only its restart.
+    let has_binary = |index: usize| {
+        world.machines[index]
+            .host()
+            .is_some_and(|host| host.restart_reasons.iter().any(|reason| reason == ANOTHER_BINARY))
+    };
     let leaves_mixed_releases = other_versions
         .iter()
-        .any(|(index, _)| !recipients.contains(index));
+        .any(|(index, _)| !recipients.contains(index) && !has_binary(*index));
     let consequence = if leaves_mixed_releases {
         "The cluster will have both releases. To avoid that, pass the members' release with --binary"
     } else if version_numbers(version) < version_numbers(newest_version) {

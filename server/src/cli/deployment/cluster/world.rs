@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The element of [`Host::outdated`] for a machine that is to get the binary.
 pub(super) const THE_BINARY: &str = "the binary";
 
+/// The element of [`Host::restart_reasons`] for a member whose restart changes its binary.
+pub(super) const ANOTHER_BINARY: &str = "another binary";
+
 /// What the directory describes, and what was just observed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct World {

@@ -8,7 +8,7 @@ use super::target::FORCE;
 use crate::cli::deployment::cluster::desired::{Member, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::cluster::remote::machine::Delivery;
-use crate::cli::deployment::cluster::world::{Data, THE_BINARY};
+use crate::cli::deployment::cluster::world::{ANOTHER_BINARY, Data, THE_BINARY};
 use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::clients::{self, Issued};
 use crate::cli::deployment::setup::data_keys;
@@ -112,7 +112,7 @@ impl Differences<'_> {
         }
         let mut reasons = self.unapplied(&self.member.variables, self.wanted_keys(), self.scope);
         if self.binary != BinaryState::Installed && !self.facts.runs_other_binary {
-            reasons.push("another binary".to_owned());
+            reasons.push(ANOTHER_BINARY.to_owned());
         }
         reasons.extend(
             self.changed_files()
@@ -309,7 +309,7 @@ impl Differences<'_> {
         let changes_key = keys.is_some_and(|keys| self.running_key.differs_from(keys));
         reasons.extend(changes_key.then(|| "another data key".to_owned()));
         let changes_binary = facts.runs_other_binary && matches!(scope, Scope::Everything | Scope::Binary);
-        reasons.extend(changes_binary.then(|| "another binary".to_owned()));
+        reasons.extend(changes_binary.then(|| ANOTHER_BINARY.to_owned()));
         let changes_files = facts.is_stale && matches!(scope, Scope::Everything | Scope::Certificates);
         reasons.extend(changes_files.then(|| "changed files".to_owned()));
         reasons
