@@ -146,6 +146,7 @@ def check_restart_after_signal(machine: Machine, signal: str) -> None:
     signaled_pid = machine.member_pid()
     machine.signal_member(signal)
     eventually(f"a restart after SIG{signal}", lambda: machine.member_pid() not in (0, signaled_pid))
+    eventually("its readiness", lambda: machine.attempt("systemctl is-active kelson")[0] == 0)
 
 
 def a_removed_member_stays_stopped() -> None:

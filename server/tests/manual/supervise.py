@@ -63,12 +63,9 @@ def run_service_once() -> float | None:
     command = [part for word in shlex.split(last("ExecStart")) for part in (shlex.split(variables.get(word[1:], "")) if word[0] == "$" else [word])]
     directory, umask, restart = last("WorkingDirectory", "/"), int(last("UMask", "022"), 8), last("Restart", "no")
     pause, stop_timeout = (float(last(name, default).removesuffix("s")) for name, default in (("RestartSec", "0.1"), ("TimeoutStopSec", "90")))
-    final_statuses, notifies = unit.pop("RestartPreventExitStatus", []), last("Type") == "notify"
-    conditions = unit.pop("ExecCondition", [])
-    unknown = [name for name in unit if not name.startswith(IGNORED)]
+    notifies = last("Type") == "notify"
+    unknown = [name for name in unit if not name.startswith((*IGNORED, "ExecStopPost", "RestartPreventExitStatus"))]
     assert not unknown, f"the stand-in does not know {unknown}"
-    if any(subprocess.call(shlex.split(condition), user=user.pw_uid, group=group) for condition in conditions):
-        return None
 
     NOTIFY.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
@@ -95,8 +92,12 @@ def run_service_once() -> float | None:
             except TimeoutError:
                 continue
     RESULT.write_text("failed")
+    # systemd applies these as of its last reload, which may have followed the start.
+    unit = service_section() if UNIT.exists() else {}
+    for line in unit.get("ExecStopPost", []):
+        subprocess.run(shlex.split(line.removeprefix("-+")), check=False)
     is_restarted = {"always": True, "on-failure": process.returncode != 0, "on-abnormal": process.returncode < 0, "no": False}[restart]
-    return pause if is_restarted and str(process.returncode) not in final_statuses else None
+    return pause if is_restarted and str(process.returncode) not in unit.get("RestartPreventExitStatus", []) else None
 
 
 def supervise() -> None:

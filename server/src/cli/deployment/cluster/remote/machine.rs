@@ -259,7 +259,7 @@ impl Remote {
 
     /// Adds the drop-in that a delivery would, for a member with the data directory `data_dir`.
     pub(crate) fn keep_removed_member_stopped(&mut self, data_dir: &str) -> anyhow::Result<()> {
-        self.read_at(data_dir, "install_drop_in").map(drop)
+        self.read_at(data_dir, "inspect\ninstall_drop_in").map(drop)
     }
 
     /// Stops the member if it runs, and starts it. It does not wait until the member serves.

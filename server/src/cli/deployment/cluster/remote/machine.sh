@@ -73,11 +73,13 @@ has_unit() {
 print_drop_in() {
   printf '[Unit]\nConditionPathExists=!%s\n\n[Service]\n' "$DATA_DIR/member/removed"
   # Releases up to 0.8 also exit with 0 after a stray SIGTERM, so only the file shows their removal. A recent systemd skips the
-  # unit's conditions when it restarts a service, but runs ExecCondition.
+  # unit's conditions when it restarts a service. An ExecCondition would also end the restarts after a failure to look up the user.
   case $(timeout 10 "$BINARY" --version 2> /dev/null < /dev/null) in
     *"Kelson Version: 0."[1-8].*)
-      echo "ExecCondition=test ! -e $DATA_DIR/member/removed"
-      if grep -q -s -x RestartPreventExitStatus=0 $UNITS/kelson.service; then echo RestartPreventExitStatus=; fi
+      echo "ExecStopPost=-+/bin/sh -c 'test ! -e $DATA_DIR/member/removed || systemctl stop --no-block kelson'"
+      if grep -q -s -x RestartPreventExitStatus=0 $UNITS/kelson.service /usr/lib/systemd/system/kelson.service /lib/systemd/system/kelson.service; then
+        echo RestartPreventExitStatus=
+      fi
       ;;
     *) echo RestartPreventExitStatus=0 ;;
   esac
