@@ -383,6 +383,7 @@ LONG = [
     incidents.a_move_needs_the_peer_port,
     incidents.a_removed_member_stays_stopped,
     incidents.a_removed_member_of_the_last_release_stays_stopped,
+    incidents.a_removed_member_that_adds_itself_returns,
     incidents.an_expired_ca_and_a_lost_machine,
     adoption.an_adopted_cluster_is_managed_and_returns_later,
     adoption.the_way_back_spares_a_cluster_that_serves_and_rescues_one_that_does_not,

@@ -142,6 +142,19 @@ def a_move_needs_the_peer_port() -> None:
     site.check(m1, m2, m4)
 
 
+def member_id(site: Site, machine: Machine) -> str:
+    """Returns the id under which m1 lists the member of `machine`, or nothing."""
+    return site.run(f"kelson member list --endpoints https://10.0.0.1:2379 | sed -n 's/,.* {machine.name},.*//p'").strip()
+
+
+def remove_member(site: Site, machine: Machine) -> str:
+    """Removes the member of `machine` behind the back of `kelson cluster`, and returns its id."""
+    former_id = member_id(site, machine)
+    removal = f"kelson member remove {former_id} --endpoints https://10.0.0.1:2379"
+    eventually("the removal", lambda: site.workstation.attempt(removal)[0] == 0)
+    return former_id
+
+
 def check_restart_after_signal(machine: Machine, signal: str) -> None:
     signaled_pid = machine.member_pid()
     machine.signal_member(signal)
@@ -170,13 +183,36 @@ def check_that_only_a_removal_stops(binary: str) -> None:
     for machine, signal in (m3, "KILL"), (m3, "TERM"), (m2, "TERM"):
         check_restart_after_signal(machine, signal)
         site.check(m1, m2, m3)
-    removal = "kelson member remove $(kelson member list | sed -n 's/,.* m3,.*//p')"
-    eventually("the removal", lambda: site.workstation.attempt(removal)[0] == 0)
+    remove_member(site, m3)
     eventually("the end of the service", lambda: is_stopped_for_good(m3))
     m3.boot()
     assert is_stopped_for_good(m3)
     site.run("kelson cluster replace . m3 --yes")
     site.check(m1, m2, m3)
+
+
+def a_removed_member_that_adds_itself_returns() -> None:
+    """m2 runs the last release. m3 returns first after its delay, and then as another instance."""
+    site = Site(3, 3)
+    m1, m2, m3 = site.machines
+    install_by_hand(m2, os.environ["KELSON_RELEASED"])
+    settings = ("SELF_HEAL=true", "SELF_ADD=true", "SELF_ADD_INSTANCE=first", "SELF_ADD_REJOIN_DELAY=1s")
+    site.run("kelson cluster apply . --yes" + "".join(f" --set ETCD_{setting}" for setting in settings))
+    site.put("first")
+
+    def await_return(machine: Machine, former_id: str) -> None:
+        is_ready = f". ./cluster.env; kelson endpoint health --endpoints https://{machine.address}:2379"
+        eventually("a new id", lambda: member_id(site, machine) not in ("", former_id))
+        eventually("its promotion", lambda: site.workstation.attempt(is_ready)[0] == 0)
+        site.check(m1, m2, m3)
+
+    for machine in m2, m3:
+        await_return(machine, remove_member(site, machine))
+    site.run("kelson cluster apply . --yes --set ETCD_SELF_ADD_REJOIN_DELAY=0s")
+    former_id = remove_member(site, m3)
+    eventually("the end of the service", lambda: is_stopped_for_good(m3))
+    m3.run("sed -i /INSTANCE/s/first/second/ /etc/kelson/kelson.env; systemctl start kelson")
+    await_return(m3, former_id)
 
 
 def an_expired_ca_and_a_lost_machine() -> None:

@@ -425,6 +425,11 @@ impl Server {
             warn!(%error, "cannot record this member's removal");
         }
         log_removal(&self.config);
+        // It joins again only after a restart, which systemd's unit denies to the status 0.
+        let self_add = settings.later.self_add.as_ref();
+        if self_add.is_some_and(|self_add| self_add.rejoin_delay.is_some()) {
+            signals::assume_termination();
+        }
         match self.end().await {
             Ok(()) if is_starting && gather::flags(settings).has_instance => {
                 Ending::DecideAgain(Some(Mark::Removed))

@@ -34,6 +34,11 @@ impl Signals {
     }
 }
 
+/// Has [`end_by_received_signal`] end the process as if SIGTERM had stopped it.
+pub(super) fn assume_termination() {
+    RECEIVED.get_or_init(|| libc::SIGTERM);
+}
+
 /// Ends the process by the signal that has asked it to stop. Returns if there was none.
 pub(crate) fn end_by_received_signal() {
     if let Some(&number) = RECEIVED.get() {

@@ -44,6 +44,8 @@ pub(crate) struct Member {
     pub wal_dir: String,
     /// Whether the member bootstraps a new cluster if it has no data.
     pub bootstraps: bool,
+    /// Whether it has `--self-add-instance`, with which it decides itself whether to return after a removal.
+    pub has_instance: bool,
     /// The member's `kelson.env`.
     pub variables: Variables,
     /// The variables and the settings of all of its sources.
@@ -236,6 +238,10 @@ impl Member {
                 .transpose()?
                 .unwrap_or_default(),
             bootstraps: !config.cluster.joins_existing,
+            has_instance: later
+                .self_add
+                .as_ref()
+                .is_some_and(|self_add| !self_add.instance.is_empty()),
             variables: sources.variables.clone(),
             flattened,
             files: sources.files.clone(),

@@ -236,6 +236,7 @@ impl Site {
             (
                 member.data_dir.clone(),
                 member.wal_dir.clone(),
+                member.has_instance,
                 member.needed_files.clone(),
                 listeners,
             )

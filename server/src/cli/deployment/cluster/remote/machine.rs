@@ -344,7 +344,7 @@ impl Remote {
 
     fn read_at(&mut self, data_dir: &str, calls: &str) -> anyhow::Result<Vec<String>> {
         let no_wal_dir = "";
-        self.start_at([data_dir, no_wal_dir], calls, NO_EPILOGUE)?
+        self.start_at([data_dir, no_wal_dir], false, calls, NO_EPILOGUE)?
             .finish(READ_TIMEOUT)
     }
 
@@ -374,23 +374,31 @@ impl Remote {
     }
 
     fn start(&mut self, member: &Member, calls: &str, epilogue: &str) -> anyhow::Result<Session> {
-        self.start_at([&member.data_dir, &member.wal_dir], calls, epilogue)
+        let directories = [member.data_dir.as_str(), &member.wal_dir];
+        self.start_at(directories, member.has_instance, calls, epilogue)
     }
 
     /// Starts `calls`, which use no member's directories.
     pub(super) fn start_script(&mut self, calls: &str, epilogue: &str) -> anyhow::Result<Session> {
-        self.start_at([DEFAULT_DATA_DIR, ""], calls, epilogue)
+        self.start_at([DEFAULT_DATA_DIR, ""], false, calls, epilogue)
     }
 
     /// Starts `calls` for a member with this data directory and this WAL directory.
-    fn start_at(&mut self, directories: [&str; 2], calls: &str, epilogue: &str) -> anyhow::Result<Session> {
+    fn start_at(
+        &mut self,
+        directories: [&str; 2],
+        has_instance: bool,
+        calls: &str,
+        epilogue: &str,
+    ) -> anyhow::Result<Session> {
         // Another run may have the lock by now, and both could count this member towards their quorums.
         if self.lock.as_mut().is_some_and(|lock| !lock.is_alive()) {
             bail!("the ssh session that held its lock has ended");
         }
         let [data_dir, wal_dir] = directories.map(shell_word);
+        let has_instance = if has_instance { "yes" } else { "" };
         self.connection.start(
-            &format!("DATA_DIR={data_dir} WAL_DIR={wal_dir}\n{LIBRARY}\n{calls}"),
+            &format!("DATA_DIR={data_dir} WAL_DIR={wal_dir} HAS_INSTANCE={has_instance}\n{LIBRARY}\n{calls}"),
             epilogue,
         )
     }

@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # The functions that `kelson cluster` runs as root on a member's machine. machine.rs sends this file with one call appended.
-# It first sets DATA_DIR, and WAL_DIR, which is empty if the WAL is in the data directory.
+# It first sets DATA_DIR, and WAL_DIR, which is empty if the WAL is in the data directory. It also sets HAS_INSTANCE,
+# which is empty unless the member has --self-add-instance.
 # Each function is safe to repeat, and reports a failure in one line on standard error.
 set -eu
 umask 077
@@ -70,19 +71,23 @@ has_unit() {
 
 # A member that has learned of its removal exits with 0, and leaves this file. If several such members were started again, by systemd
 # or by a boot, they could form a second cluster. The drop-in covers the units of all releases.
+# A member with --self-add-instance obeys that file itself, and must start in order to join again.
 print_drop_in() {
-  printf '[Unit]\nConditionPathExists=!%s\n\n[Service]\n' "$DATA_DIR/member/removed"
-  # Releases up to 0.8 also exit with 0 after a stray SIGTERM, so only the file shows their removal. A recent systemd skips the
-  # unit's conditions when it restarts a service. An ExecCondition would also end the restarts after a failure to look up the user.
+  [ -n "$HAS_INSTANCE" ] || printf '[Unit]\nConditionPathExists=!%s\n\n' "$DATA_DIR/member/removed"
+  echo '[Service]'
   case $(timeout 10 "$BINARY" --version 2> /dev/null < /dev/null) in
-    *"Kelson Version: 0."[1-8].*)
-      echo "ExecStopPost=-+/bin/sh -c 'test ! -e $DATA_DIR/member/removed || systemctl stop --no-block kelson'"
-      if grep -q -s -x RestartPreventExitStatus=0 $UNITS/kelson.service /usr/lib/systemd/system/kelson.service /lib/systemd/system/kelson.service; then
-        echo RestartPreventExitStatus=
-      fi
-      ;;
+    *"Kelson Version: 0."[1-8].*) print_rule_for_older_release ;;
     *) echo RestartPreventExitStatus=0 ;;
   esac
+}
+
+# Releases up to 0.8 also exit with 0 after a stray SIGTERM, so only the file shows their removal. A recent systemd skips the
+# unit's conditions when it restarts a service. An ExecCondition would also end the restarts after a failure to look up the user.
+print_rule_for_older_release() {
+  [ -n "$HAS_INSTANCE" ] || echo "ExecStopPost=-+/bin/sh -c 'test ! -e $DATA_DIR/member/removed || systemctl stop --no-block kelson'"
+  for FILE in $UNITS/kelson.service /usr/lib/systemd/system/kelson.service /lib/systemd/system/kelson.service; do
+    if grep -q -s -x RestartPreventExitStatus=0 "$FILE"; then echo RestartPreventExitStatus= && break; fi
+  done
 }
 
 # --- Reading
@@ -378,7 +383,9 @@ roll_back() { # KEY_FILE
   [ -e $FORMER/trust.log ] || rm -f $CONFIG/trust.log
   cp -a $FORMER/. $CONFIG
   install -d -m 0750 -g "$GROUP" $CONFIG
-  if [ -e "$BINARY.former" ]; then mv -f "$BINARY.former" "$BINARY" && install_drop_in; fi
+  if [ -e "$BINARY.former" ]; then mv -f "$BINARY.former" "$BINARY"; fi
+  grep -q -s '^ETCD_SELF_ADD_INSTANCE=[[:alnum:]]' $CONFIG/kelson.env || HAS_INSTANCE=
+  install_drop_in
   drop_former
   manage start --no-block kelson
 }
