@@ -206,6 +206,11 @@ def a_removed_member_that_adds_itself_returns() -> None:
         eventually("its promotion", lambda: site.workstation.attempt(is_ready)[0] == 0)
         site.check(m1, m2, m3)
 
+    drop_ins = [machine.root / "etc/systemd/system/kelson.service.d/removed.conf" for machine in site.machines]
+    before = [file.read_text() for file in drop_ins]
+    settings = ("SELF_ADD_INSTANCE=", "SELF_ADD_REJOIN_DELAY=0s", "LOG_OUTPUTS=/proc/none/log")
+    site.fails("kelson cluster apply . --yes" + "".join(f" --set ETCD_{setting}" for setting in settings), "are back on")
+    assert [file.read_text() for file in drop_ins] == before
     for machine in m2, m3:
         await_return(machine, remove_member(site, machine))
     site.run("kelson cluster apply . --yes --set ETCD_SELF_ADD_REJOIN_DELAY=0s")

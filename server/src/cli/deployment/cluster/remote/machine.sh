@@ -384,7 +384,7 @@ roll_back() { # KEY_FILE
   cp -a $FORMER/. $CONFIG
   install -d -m 0750 -g "$GROUP" $CONFIG
   if [ -e "$BINARY.former" ]; then mv -f "$BINARY.former" "$BINARY"; fi
-  grep -q -s '^ETCD_SELF_ADD_INSTANCE=[[:alnum:]]' $CONFIG/kelson.env || HAS_INSTANCE=
+  HAS_INSTANCE=$(sed -n 's/^ETCD_SELF_ADD_INSTANCE=//p' $CONFIG/kelson.env | tail -n 1 | tr -c -d '[:alnum:]')
   install_drop_in
   drop_former
   manage start --no-block kelson
