@@ -182,6 +182,39 @@ fn the_first_installation_adds_only_missing_files_and_only_a_purge_deletes_them(
 }
 
 #[test]
+#[ignore = "needs dpkg and the git history"]
+fn a_process_of_release_0_8_keeps_its_restarts_until_the_next_start() {
+    let (_, scratch) = upgrades().remove(0);
+    let scratch = scratch.path();
+    package(scratch, "new", "999");
+    let drop_ins = "find root/run/systemd/system -type f | sort | xargs -r cat";
+    for (version, is_lifted) in [("0.8.0", true), ("0.9.0", false)] {
+        package(scratch, "old", version);
+        new_system(scratch);
+        let install = format!(
+            "mkdir -p root/run/systemd/system; ln -sf /bin/true stubs/systemctl; {DPKG} --install old.deb"
+        );
+        shell(scratch, &install);
+        assert_eq!(shell(scratch, drop_ins), "", "a first installation");
+        shell(scratch, &format!("{DPKG} --install new.deb"));
+        let text = shell(scratch, drop_ins);
+        assert_eq!(
+            text.contains("\nRestartPreventExitStatus=\n"),
+            is_lifted,
+            "{version}"
+        );
+        for command in text
+            .lines()
+            .filter_map(|line| line.strip_prefix("ExecStartPre=-+"))
+        {
+            let command = command.replace(" /run/", " root/run/");
+            shell(scratch, &format!("PATH=$PWD/stubs:$PATH {command}"));
+        }
+        assert_eq!(shell(scratch, drop_ins), "", "{version}, after a start");
+    }
+}
+
+#[test]
 #[ignore = "needs helm and the git history"]
 fn the_chart_keeps_its_settings_through_an_upgrade_that_reuses_the_values() {
     for (version, scratch) in upgrades() {
