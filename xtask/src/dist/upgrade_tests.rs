@@ -50,10 +50,11 @@ fn upgrades() -> Vec<(String, TempDir)> {
             release::commit_of(&workspace(), version).unwrap(),
             "deploy docs LICENSE CHANGELOG.md",
         );
-        // Releases up to 0.5.0 lack two of the files that are packaged.
+        // Releases up to 0.5.0 lack two of the files that are packaged, and those up to 0.8.0 a third.
         format!(
             "mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}
-             touch {name}/{CRATE_NOTICES} {name}/deploy/systemd/kelson-move"
+             touch {name}/{CRATE_NOTICES} {name}/deploy/systemd/kelson-move
+             test -e {name}/deploy/debian/preinst || echo '#!/bin/sh' > {name}/deploy/debian/preinst"
         )
     };
     let target = match std::env::var("KELSON_UPGRADE_TO") {
@@ -187,22 +188,32 @@ fn a_process_of_release_0_8_keeps_its_restarts_until_the_next_start() {
     let (_, scratch) = upgrades().remove(0);
     let scratch = scratch.path();
     package(scratch, "new", "999");
-    let drop_ins = "find root/run/systemd/system -type f | sort | xargs -r cat";
-    for (version, is_lifted) in [("0.8.0", true), ("0.9.0", false)] {
+    let drop_ins = "find root/run/systemd/system -type f | xargs -r cat";
+    let own_unit = "mkdir -p root/etc/systemd/system; touch root/etc/systemd/system/kelson.service";
+    for (version, edit, is_lifted) in [
+        ("0.8.0", ":", true),
+        ("0.8.0", own_unit, false),
+        ("0.9.0", ":", false),
+    ] {
         package(scratch, "old", version);
         new_system(scratch);
-        let install = format!(
-            "mkdir -p root/run/systemd/system; ln -sf /bin/true stubs/systemctl; {DPKG} --install old.deb"
+        shell(
+            scratch,
+            "mkdir -p root/run/systemd/system; ln -sf /bin/true stubs/systemctl",
         );
-        shell(scratch, &install);
-        assert_eq!(shell(scratch, drop_ins), "", "a first installation");
-        shell(scratch, &format!("{DPKG} --install new.deb"));
+        // The new unit is in force from the unpacking on.
+        shell(
+            scratch,
+            &format!("{DPKG} --install old.deb; {edit}; {DPKG} --unpack new.deb"),
+        );
         let text = shell(scratch, drop_ins);
         assert_eq!(
             text.contains("\nRestartPreventExitStatus=\n"),
             is_lifted,
-            "{version}"
+            "{version}, {edit}"
         );
+        let names = shell(scratch, "grep -rl ExecStartPre root/run | sed s,.*/,,");
+        assert!(names.lines().all(|name| name > "zzzz.conf"), "{names}");
         for command in text
             .lines()
             .filter_map(|line| line.strip_prefix("ExecStartPre=-+"))
