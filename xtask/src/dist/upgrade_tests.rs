@@ -189,10 +189,11 @@ fn a_process_of_release_0_8_keeps_its_restarts_until_the_next_start() {
     let scratch = scratch.path();
     package(scratch, "new", "999");
     let drop_ins = "find root/run/systemd/system -type f | xargs -r cat";
-    let own_unit = "mkdir -p root/etc/systemd/system; touch root/etc/systemd/system/kelson.service";
+    let own_unit = |prefix| format!("install -D /dev/null root/{prefix}/systemd/system/kelson.service");
     for (version, edit, is_lifted) in [
         ("0.8.0", ":", true),
-        ("0.8.0", own_unit, false),
+        ("0.8.0", &own_unit("etc"), false),
+        ("0.8.0", &own_unit("usr/local/lib"), false),
         ("0.9.0", ":", false),
     ] {
         package(scratch, "old", version);
