@@ -1,4 +1,4 @@
-//! `kelson snapshot inspect`. `server/tests/kubernetes/inspect.sh` has the values of a real kube-apiserver.
+//! `kelson snapshot inspect`. `e2e/kubernetes/inspect.sh` has the values of a real kube-apiserver.
 
 use std::path::Path;
 

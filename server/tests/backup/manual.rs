@@ -246,7 +246,7 @@ async fn move_from_etcd_and_back() {
     runbook.run_twice("Undo the adoption 1", &members);
     start_all(&mut members, &etcd("etcd"), &[]).await;
     assert_eq!(state(&members[0]).await, original);
-    // These need machines, so `server/tests/manual/adoption.py` runs them.
+    // These need machines, so `e2e/migration/adoption.py` runs them.
     for name in ["Move from etcd, and back 1", "kelson-move 1", "kelson-move 2"] {
         runbook.page.block(name);
     }

@@ -1,6 +1,6 @@
 //! Objects and clusters that have the name of an earlier one, which `put-back` must handle alike for a
 //! snapshot and for an archive. Each hazard stands next to its nearest harmless case.
-//! `server/tests/kubernetes/namesakes.sh` has a real kube-apiserver and controller manager.
+//! `e2e/kubernetes/namesakes.sh` has a real kube-apiserver and controller manager.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
 //! `kelson init` and `kelson certs`: the files that they write, and those that they must leave alone.
-//! `server/tests/manual/procedures.py` runs clusters on those files.
+//! `e2e/docs/procedures.py` runs clusters on those files.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -81,7 +81,7 @@ impl Runner {
         let mut copy_released = self.xtask(&["upgrade", "--from", &self.release, "--copy-to"]);
         copy_released.arg(&released);
         let mut stories = Command::new("python3");
-        stories.args(["server/tests/manual/cluster.py", "--long"]);
+        stories.args(["e2e/cluster/cluster.py", "--long"]);
         stories.env("KELSON", self.xtask.with_file_name("kelson"));
         stories.env("KELSON_RELEASED", released);
         vec![build_server(), rolling, copy_released, stories, build_old, tests]
@@ -95,7 +95,7 @@ impl Runner {
         let mut api = cargo_test(&["--test", "integration", "--", "api::", "kubernetes::"], &[]);
         api.env("KELSON_API_TARGET_BIN", &etcd);
         let mut innocent = Command::new("go");
-        innocent.args(["test", "-C", "server/tests/goclient", "-count=1"]);
+        innocent.args(["test", "-C", "e2e/clients/go", "-count=1"]);
         innocent
             .args(["-run", "Innocent", "./..."])
             .env("KELSON_BIN", &etcd);
@@ -159,11 +159,11 @@ impl Runner {
         let mut fetch = Command::new("bash");
         fetch.args([".ci/fetch-etcd", "reference"]);
         let mut suite = Command::new("python3");
-        suite.arg("jepsen-like-tests/outages/suite.py");
+        suite.arg("e2e/outages/suite.py");
         suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
         let mut application = Command::new("python3");
         application.args([
-            "jepsen-like-tests/outages/application.py",
+            "e2e/outages/application.py",
             "--control",
             "target/peers/etcd",
         ]);

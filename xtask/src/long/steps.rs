@@ -27,7 +27,7 @@ pub(super) enum Action {
     OldEtcd,
     /// The move from etcd 3.5 and 3.7 and back, under kube-apiserver.
     Kubernetes,
-    /// `jepsen-like-tests/outages/suite.py` on its default seeds.
+    /// `e2e/outages/suite.py` on its default seeds.
     Outages,
     /// `cargo xtask upgrade` from the newest release, and the tests that need the binary of release 0.2.0.
     Upgrade,
@@ -175,7 +175,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "first-light",
         help: "a real kube-apiserver over mutual TLS, while members are killed (needs micromamba)",
         action: Action::Suite(Suite {
-            commands: &["server/tests/kubernetes/first-light.sh"],
+            commands: &["e2e/kubernetes/first-light.sh"],
             tools: &[Tool::Kelson, Tool::Kubernetes],
         }),
     },
@@ -183,7 +183,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "quotas",
         help: "kube-apiserver, beside a witness, fills the database with history and floods one prefix (needs micromamba)",
         action: Action::Suite(Suite {
-            commands: &["WITNESS=c server/tests/kubernetes/quotas.sh"],
+            commands: &["WITNESS=c e2e/kubernetes/quotas.sh"],
             tools: &[Tool::Kelson, Tool::Kubernetes],
         }),
     },
@@ -191,7 +191,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "replica",
         help: "kube-apiserver on a replica alone, through changes of the leader (needs micromamba)",
         action: Action::Suite(Suite {
-            commands: &["server/tests/kubernetes/replica.sh"],
+            commands: &["e2e/kubernetes/replica.sh"],
             tools: &[Tool::Kelson, Tool::Kubernetes],
         }),
     },
@@ -200,12 +200,12 @@ pub(super) const STEPS: &[Step] = &[
         help: "under kube-apiserver: deleted objects are put back, and a snapshot is inspected (needs Go and micromamba)",
         action: Action::Suite(Suite {
             commands: &[
-                "KUBECTL=kubectl server/tests/kubernetes/put-back.sh",
-                "KUBECTL=kubectl server/tests/kubernetes/namesakes.sh",
-                "KUBECTL=kubectl server/tests/kubernetes/undo.sh",
-                "KUBECTL=kubectl ETCD=etcd server/tests/kubernetes/undo.sh",
-                "KUBECTL=kubectl server/tests/kubernetes/inspect.sh",
-                "KUBECTL=kubectl ETCD=etcd server/tests/kubernetes/inspect.sh",
+                "KUBECTL=kubectl e2e/kubernetes/put-back.sh",
+                "KUBECTL=kubectl e2e/kubernetes/namesakes.sh",
+                "KUBECTL=kubectl e2e/kubernetes/undo.sh",
+                "KUBECTL=kubectl ETCD=etcd e2e/kubernetes/undo.sh",
+                "KUBECTL=kubectl e2e/kubernetes/inspect.sh",
+                "KUBECTL=kubectl ETCD=etcd e2e/kubernetes/inspect.sh",
             ],
             tools: &[Tool::Kelson, Tool::Kubernetes, Tool::Helm, Tool::Etcdctl],
         }),
@@ -214,7 +214,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "informers",
         help: "two kube-apiservers and their informers under faults (needs Go and micromamba)",
         action: Action::Suite(Suite {
-            commands: &["server/tests/kubernetes/informers.sh"],
+            commands: &["e2e/kubernetes/informers.sh"],
             tools: &[Tool::Kelson, Tool::Kubernetes],
         }),
     },
@@ -223,8 +223,8 @@ pub(super) const STEPS: &[Step] = &[
         help: "the etcd phases of kubeadm's init, join and reset, and the move of its static pods (needs root, Go and micromamba)",
         action: Action::Suite(Suite {
             commands: &[
-                "server/tests/kubernetes/kubeadm.sh",
-                "server/tests/manual/cluster.py kubeadms_static_pods_move_and_return",
+                "e2e/kubernetes/kubeadm.sh",
+                "e2e/cluster/cluster.py kubeadms_static_pods_move_and_return",
             ],
             tools: &[Tool::Kelson, Tool::Kubernetes, Tool::Etcdctl],
         }),
@@ -233,7 +233,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "helm",
         help: "the procedures of the Helm chart under real controllers (needs root, Go and micromamba)",
         action: Action::Suite(Suite {
-            commands: &["server/tests/helm/procedures.py"],
+            commands: &["e2e/helm/procedures.py"],
             tools: &[Tool::Kelson, Tool::Kubernetes, Tool::Etcdctl, Tool::Helm],
         }),
     },
@@ -245,7 +245,7 @@ pub(super) const STEPS: &[Step] = &[
                 ".ci/install debootstrap:debootstrap qemu-system-x86_64:qemu-system-x86 qemu-img:qemu-utils mke2fs:e2fsprogs",
                 ".ci/fetch-archive-tools",
                 "cargo xtask dist --arch amd64 --no-pgo --etcd-tools required",
-                "server/tests/guest/procedures.py",
+                "e2e/guest/procedures.py",
             ],
             tools: &[Tool::Etcdctl],
         }),
@@ -254,7 +254,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "mixin",
         help: "etcd's alert rules and Kelson's dashboard on real metrics (needs Go)",
         action: Action::Suite(Suite {
-            commands: &["server/tests/mixin/mixin.sh", "server/tests/mixin/dashboard.py"],
+            commands: &["e2e/monitoring/mixin.sh", "e2e/monitoring/dashboard.py"],
             tools: &[Tool::Kelson, Tool::Prometheus],
         }),
     },
@@ -262,7 +262,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "clients",
         help: "Python's clients, over gRPC, HTTP and WebSocket (needs pip)",
         action: Action::Suite(Suite {
-            commands: &["python3 server/tests/clients/python_clients.py $KELSON"],
+            commands: &["python3 e2e/clients/python_clients.py $KELSON"],
             tools: &[Tool::Kelson, Tool::PythonClients],
         }),
     },
@@ -291,7 +291,7 @@ pub(super) const STEPS: &[Step] = &[
         action: Action::Suite(Suite {
             commands: &[
                 ".ci/install ip:iproute2 npm:npm javac:default-jdk-headless mvn:maven",
-                "jepsen-like-tests/outages/libraries.py --kelson $KELSON",
+                "e2e/outages/libraries.py --kelson $KELSON",
             ],
             tools: &[Tool::Kelson, Tool::Etcdctl, Tool::Protoc],
         }),

@@ -1,4 +1,4 @@
-//! `kelson archive put-back` on keys that look like kube-apiserver's. `server/tests/kubernetes/put-back.sh`
+//! `kelson archive put-back` on keys that look like kube-apiserver's. `e2e/kubernetes/put-back.sh`
 //! has a real one.
 
 use kelson_proto::etcdserverpb::LeaseGrantRequest;

@@ -3,7 +3,7 @@
 
     KELSON=<binary> [KELSON_ETCD_DIR=target/peers] move_script.py
 
-It needs root, and runs in network, mount and process namespaces of its own. A stand-in replaces systemd; server/tests/guest has the
+It needs root, and runs in network, mount and process namespaces of its own. A stand-in replaces systemd; e2e/guest has the
 real one.
 """
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how long a client cannot write during `kelson cluster adopt` and `leave`, and during a restart of etcd.
 
-Three members run as kubespray sets them up, on the machines of server/tests/manual/lab.py. They hold random values of 1 KiB.
+Three members run as kubespray sets them up, on the machines of e2e/lab/lab.py. They hold random values of 1 KiB.
 It needs root, ip, sshd, sudo and Go.
 """
 

@@ -22,7 +22,7 @@ UNIT = Path(f"/etc/systemd/system/{NAME}.service")
 STOP, RESULT, NOTIFY = (Path(f"/run/{NAME}.{suffix}") for suffix in ("stop", "result", "notify"))
 SEARCH_PATH = "/usr/local/bin:/usr/bin"
 POLL_SECONDS = 0.02
-# The beginnings of the settings that make up the sandbox and the limits. server/tests/guest runs the unit under systemd, which applies them.
+# The beginnings of the settings that make up the sandbox and the limits. e2e/guest runs the unit under systemd, which applies them.
 IGNORED = ("NoNewPrivileges", "Protect", "Private", "Restrict", "SystemCall", "Capability", "LockPersonality", "RemoveIPC", "Limit", "ReadWrite")
 IGNORED += ("IOScheduling", "Nice", "NotifyAccess", "TimeoutStartSec")
 

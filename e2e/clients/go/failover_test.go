@@ -19,7 +19,7 @@ import (
 )
 
 // These tests leave member 0 without a quorum. A client that has no other endpoint must lose nothing by being turned away.
-// jepsen-like-tests/outages/application.py tests the client that has one.
+// e2e/outages/application.py tests the client that has one.
 
 // loseQuorum kills the other members, and returns once member 0 reports that it is unable to serve.
 func (c *cluster) loseQuorum() {

@@ -1,1 +1,0 @@
-../manual/pages.py
