@@ -1,0 +1,1 @@
+"""What the scenarios share: hosts, members, certificates, Kubernetes, clients and polling."""
