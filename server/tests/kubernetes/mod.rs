@@ -2,7 +2,7 @@
 //!
 //! `cargo test-all --test integration kubernetes::` runs against the `kelson` of this build; with
 //! `KELSON_API_TARGET_BIN=etcd` the same tests run against a real etcd, which must pass them too. The real
-//! apiserver is driven by the scripts beside this file.
+//! apiserver is driven by the scripts in `e2e/kubernetes/`.
 //!
 //! | what | where |
 //! |---|---|
@@ -12,7 +12,6 @@
 //! | leases of events | `leases` |
 //! | `compact_rev_key` | `compactor` |
 //! | version gate, health, many connections, all members in turn, error texts | `clients` |
-//! | the move from etcd and back, under a real apiserver (ignored) | `round_trip` |
 
 mod clients;
 mod compactor;
@@ -20,6 +19,4 @@ mod leases;
 mod lists;
 mod objects;
 mod registry;
-mod round_trip;
-mod slow_link;
 mod watches;
