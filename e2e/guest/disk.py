@@ -1,4 +1,4 @@
-"""Builds the guest's disk: Debian 13 with systemd and Docker, and with Debian's etcd package ready to be installed."""
+"""Builds the guest's disk: Debian 13 with systemd and Docker."""
 
 import os
 import shutil
@@ -54,7 +54,6 @@ def install_debian(root: Path) -> None:
     script = f"""mount -t proc -o ro proc /proc
         apt-get update
         apt-get install --yes --no-install-recommends -o Dpkg::Options::=--force-unsafe-io zstd {PACKAGES}
-        mkdir /opt/etcd && cd /opt/etcd && apt-get download etcd-server
         apt-get clean"""
     run("unshare", "--mount", "--pid", "--fork", "chroot", root, "sh", "-ec", script)
     no_services.unlink()
@@ -63,7 +62,7 @@ def install_debian(root: Path) -> None:
 def configure(root: Path) -> None:
     files = {
         "etc/hostname": "guest\n",
-        "etc/hosts": "127.0.0.1 localhost guest\n10.0.0.200 s3.example.com\n",
+        "etc/hosts": "127.0.0.1 localhost guest\n",
         "etc/fstab": "",
         "etc/resolv.conf": "",
         "etc/apt/sources.list": "",

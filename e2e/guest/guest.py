@@ -7,11 +7,17 @@ import subprocess
 import time
 from pathlib import Path
 
+from e2e.lab.waiting import eventually
+
 # Emulation is about twenty times slower than the machine. The limit only ends a job that hangs.
 JOB_SECONDS = 1200
 RETRY_SECONDS = 600
 # Without address randomization, QEMU can reuse the code that it has translated for a program.
 KERNEL_FLAGS = "root=/dev/vda rw console=ttyS0 quiet norandmaps nokaslr mitigations=off audit=0 apparmor=0 nowatchdog tsc=reliable"
+
+
+class ScriptFailed(AssertionError):
+    """A script has exited with an error, and the guest still responds."""
 
 
 class Guest:
@@ -63,16 +69,13 @@ class Guest:
     def run(self, script: str) -> str:
         """Runs `script`, which must succeed, and returns its output."""
         status, output = self.attempt(script)
-        assert status == 0, f"this failed with status {status}:\n{script}\n{output}"
+        if status != 0:
+            raise ScriptFailed(f"this failed with status {status}:\n{script}\n{output}")
         return output
 
     def eventually(self, script: str) -> str:
         """Repeats `script` until it succeeds, and returns its output."""
-        deadline = time.monotonic() + RETRY_SECONDS
-        while (result := self.attempt(script))[0] != 0:
-            assert time.monotonic() < deadline, f"this kept failing:\n{script}\n{result[1]}"
-            time.sleep(3)
-        return result[1]
+        return eventually(f"the success of this: {script}", lambda: [self.run(script)], RETRY_SECONDS, interval=3, tolerate=ScriptFailed)[0]
 
     def _next_line(self, waited_for: str) -> bytes:
         has_line = select.select([self.qemu.stdout], [], [], JOB_SECONDS)[0]

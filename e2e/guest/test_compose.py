@@ -1,6 +1,10 @@
 """The container image under Docker, as deploy/docker/compose.yaml runs it."""
 
-from guest import Guest
+import pytest
+
+from e2e.guest.guest import Guest
+
+pytestmark = pytest.mark.long
 
 COMPOSE = "docker compose --file /input/compose.yaml"
 ETCDCTL = "/input/etcdctl --dial-timeout 1m --command-timeout 1m"
@@ -10,7 +14,7 @@ def wait_until_healthy(guest: Guest) -> None:
     guest.eventually("test $(docker ps --quiet --filter health=healthy | wc -l) = 3")
 
 
-def run(guest: Guest) -> None:
+def test_compose_keeps_the_data_in_new_containers(guest):
     guest.run("systemctl start docker; docker load --input /input/kelson.oci.tar")
     guest.run(f"{COMPOSE} up --detach")
     wait_until_healthy(guest)
