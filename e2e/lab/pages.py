@@ -1,10 +1,10 @@
-"""Finds the shell blocks of the manual, so that tests run them as they are written. The guest's and the chart's tests link to this file."""
+"""Finds the shell blocks of the manual, so that tests run them as they are written."""
 
 import re
 import textwrap
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
+from e2e.lab.tools import ROOT
+
 HEADING_OR_BLOCK = re.compile(r"^#+ (?:\d\. )?([^\n]+)$|^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 

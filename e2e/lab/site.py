@@ -1,15 +1,15 @@
-"""A cluster that `kelson cluster` manages on the machines of lab.py, for the stories of cluster.py and incidents.py."""
+"""A cluster that `kelson cluster` manages on the hosts of a lab, and the checks that its scenarios share."""
 
 import json
-import os
 import re
-import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import Any
 
-from lab import HERE, ROOT, Machine, create_lab
+from e2e.lab.hosts import Host, Lab
+from e2e.lab.tools import ROOT
+from e2e.lab.writer import writing
 
 
 def expect(text: str, output: str) -> None:
@@ -26,23 +26,17 @@ def expect_shown(page: str, output: str) -> None:
     assert shown and lines(shown) <= lines(output) | {""}, lines(shown) - lines(output)
 
 
-def build_go_clients(directory: str) -> None:
-    """Builds the programs that KELSON_WRITER and KELSON_APPLICATION are to name in `directory`, unless those are set."""
-    for name in ("writer", "application"):
-        if (variable := f"KELSON_{name.upper()}") not in os.environ:
-            os.environ[variable] = f"{directory}/{name}"
-            subprocess.run(["go", "build", "-C", HERE.parent / "goclient", "-o", directory, f"./{name}"], check=True)
-
-
 class Site:
-    """A lab whose workstation is in the directory of a cluster."""
+    """A workstation whose shell is in the cluster directory `prod`, and the hosts of that cluster."""
 
-    def __init__(self, machines: int, members: int, flags: str = "--ssh-user ubuntu", program: str = "kelson") -> None:
-        self.workstation, self.machines = create_lab(machines)
+    def __init__(self, lab: Lab, hosts: int, members: int, flags: str = "--ssh-user ubuntu", program: Path | None = None) -> None:
+        """Boots `hosts` hosts, and runs `kelson init` with `flags` for the first `members` of them. `program` replaces kelson in that command."""
+        self.lab = lab
+        self.workstation, self.hosts = lab.create_hosts(hosts)
         self.directory = self.workstation.home / "prod"
         self.written: dict[str, str] = {}
-        pairs = " ".join(f"{machine.name}={machine.address}" for machine in self.machines[:members])
-        self.workstation.run(f"{program} init prod {pairs} {flags}; cd prod; export ETCDCTL_COMMAND_TIMEOUT=1m")
+        pairs = " ".join(f"{host.name}={host.address}" for host in self.hosts[:members])
+        self.workstation.run(f"{lab.share(program) if program else 'kelson'} init prod {pairs} {flags}; cd prod; export ETCDCTL_COMMAND_TIMEOUT=1m")
 
     def run(self, script: str) -> str:
         start = time.monotonic()
@@ -54,22 +48,22 @@ class Site:
     def fails(self, script: str, text: str) -> str:
         status, output = self.workstation.attempt(f". ./cluster.env; {script}")
         print(f"$ {script}\n{output}")
-        assert status, "this should fail"
+        assert status, f"this should fail: {script}"
         expect(text, output)
         return output
 
     def refuses(self, script: str, text: str) -> None:
-        """Checks that `script` fails with `text`, and changes neither the directory nor a machine's settings or process."""
+        """Checks that `script` fails with `text`, and changes neither the cluster directory nor a host's settings or process."""
         before = self.state()
         self.fails(script, text)
         assert self.state() == before
 
     def state(self) -> tuple[dict[Path, bytes], list[int]]:
-        places = [self.directory, *(machine.root / "etc/kelson" for machine in self.machines)]
+        places = [self.directory, *(host.root / "etc/kelson" for host in self.hosts)]
         return {path: path.read_bytes() for place in places for path in place.rglob("*") if path.is_file()}, self.pids()
 
     def pids(self) -> list[int]:
-        return [machine.member_pid() for machine in self.machines if (machine.root / "pid").exists()]
+        return [host.member_pid() for host in self.hosts if host.is_on]
 
     def interrupt(self, command: str, line: str) -> None:
         """Kills `command` once it has printed `line`."""
@@ -79,31 +73,30 @@ class Site:
         self.run(f"kelson put /app/{key} value")
         self.written[f"/app/{key}"] = "value"
 
-    def check(self, *members: Machine) -> list[dict]:
+    def check(self, *members: Host) -> list[dict[str, Any]]:
         """Checks that exactly `members` are listed, and that each has exactly what was written. Returns their reports."""
         reports = []
-        for machine in members:
-            endpoint = f"--endpoints https://{machine.address}:2379"
+        for host in members:
+            endpoint = f"--endpoints https://{host.address}:2379"
             lines = self.run(f"kelson get /app/ --prefix {endpoint}").split()
-            assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.written, (machine.name, lines)
+            assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.written, (host.name, lines)
             reports.append(json.loads(self.run(f"kelson status -w json {endpoint}")))
             listed = sorted(member["peer_urls"][0] for member in reports[-1]["members"])
             assert listed == sorted(f"https://{member.address}:2380" for member in members), listed
-            assert not re.search("FORCE|STATE=new", (machine.root / "etc/kelson/kelson.env").read_text())
+            assert not re.search("FORCE|STATE=new", (host.root / "etc/kelson/kelson.env").read_text())
         return reports
 
-    @contextmanager
-    def writing(self, *members: Machine, files: str = "prod") -> Iterator[None]:
-        """Checks that a Go client with the endpoints of `members` loses no request and no key meanwhile. It takes root's certificate from `files`."""
-        endpoints = [f"https://{machine.address}:2379" for machine in members]
-        command = self.workstation.command(os.environ["KELSON_WRITER"], files, *endpoints)
-        writer = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        assert writer.stdout.readline() == "writing\n"
-        yield
-        print("Go client:", writer.communicate("")[0])
-        assert writer.returncode == 0
+    def writing(self, *members: Host, files: str = "prod") -> AbstractContextManager[list[str]]:
+        """Checks that a Go client with the endpoints of `members` loses no request and no key during the context.
+
+        The client takes root's certificate from the directory `files` on the workstation.
+        """
+        return writing(self.workstation, "writer", files, *(f"https://{host.address}:2379" for host in members))
 
 
-def install_by_hand(machine: Machine, binary: str, user: str = "kelson") -> None:
-    machine.run(f"""install {binary} /usr/local/bin/kelson; useradd --system --user-group {user}
-        sed -E 's/^(User|Group)=.*/\\1={user}/' {ROOT}/deploy/systemd/kelson.service > /etc/systemd/system/kelson.service""")
+def install_by_hand(host: Host, binary: Path, user: str = "kelson") -> None:
+    """Installs `binary` and the unit in deploy/systemd, as an operator would without `kelson cluster`."""
+    host.install(binary, "/usr/local/bin/kelson")
+    unit = (ROOT / "deploy/systemd/kelson.service").read_text()
+    host.write("/etc/systemd/system/kelson.service", re.sub(r"(?m)^(User|Group)=.*", rf"\1={user}", unit))
+    host.run(f"useradd --system --user-group {user}; systemctl daemon-reload")
