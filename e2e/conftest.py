@@ -13,14 +13,20 @@ TIERS = ("ci", "release", "long")
 # The scratch directories that exist, with the test or module that owns each of them.
 SCRATCH = pytest.StashKey[dict[Path, pytest.Item | pytest.Collector]]()
 FAILED = pytest.StashKey[bool]()
+# A line for each scratch directory that is left at the end.
+KEPT = pytest.StashKey[list[str]]()
 
 # Assertions in helper modules then show their operands too.
 pytest.register_assert_rewrite(*(f"e2e.{path.parent.name}" for path in HERE.glob("*/__init__.py")))
-pytest_plugins = [f"e2e.lab.{path.stem}" for path in sorted(HERE.glob("lab/fixtures_*.py"))]
+pytest_plugins = ["e2e.outages.plugin", *(f"e2e.lab.{path.stem}" for path in sorted(HERE.glob("lab/fixtures_*.py")))]
+
+
+def pytest_addoption(parser):
+    parser.addoption("--keep", action="store_true", help="also keep the scratch directories of the tests that pass")
 
 
 def pytest_configure(config):
-    config.stash[SCRATCH] = {}
+    config.stash[SCRATCH], config.stash[KEPT] = {}, []
     # Tests change the working directory, so relative paths would stop working.
     for name in ("KELSON", "KELSON_RELEASED", "KELSON_ETCD_DIR"):
         if os.environ.get(name):
@@ -73,10 +79,22 @@ def pytest_runtest_makereport(item, call):
 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session):
-    remove_scratch(session.config, lambda owner: not owner.stash.get(FAILED, False))
+    config = session.config
+    remove_scratch(config, lambda owner: not owner.stash.get(FAILED, False))
+    config.stash[KEPT] += [f"{directory}  {owner.nodeid}" for directory, owner in config.stash[SCRATCH].items()]
+    # With `-n`, the tests run in worker processes, and the main process prints the summary.
+    if hasattr(config, "workeroutput"):
+        config.workeroutput["kept"] = config.stash[KEPT]
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node):
+    node.config.stash[KEPT] += getattr(node, "workeroutput", {}).get("kept", [])
 
 
 def remove_scratch(config, is_finished):
+    if config.getoption("keep"):
+        return
     directories = config.stash[SCRATCH]
     for directory in [directory for directory, owner in directories.items() if is_finished(owner)]:
         # Removing a directory that still contains a bind mount would delete files elsewhere on this machine.
@@ -92,7 +110,10 @@ def contains_mount(directory):
 
 
 def pytest_terminal_summary(terminalreporter, config):
-    if kept := config.stash[SCRATCH]:
-        terminalreporter.section("logs and data that were kept")
-        for directory, owner in kept.items():
-            terminalreporter.line(f"{directory}  {owner.nodeid}")
+    """Prints what the tests passed to `record_property("measurement", ...)`, and where the logs are."""
+    results = [result for outcome in ("passed", "failed") for result in terminalreporter.getreports(outcome) if result.when == "call"]
+    measurements = [value for result in results for name, value in getattr(result, "user_properties", []) if name == "measurement"]
+    for title, lines in (("measurements", measurements), ("logs and data that were kept", config.stash[KEPT])):
+        if lines:
+            terminalreporter.section(title)
+            terminalreporter.line("\n".join(lines))

@@ -17,7 +17,9 @@ from concurrent.futures import ThreadPoolExecutor, as_completed, wait
 from functools import partial
 from pathlib import Path
 
-from apiserver import TARGET
+# The lab is in the package e2e, at the root of the repository.
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
 from apiserver_load import RATE
 from apiserver_report import (
     chart,
@@ -28,8 +30,12 @@ from apiserver_report import (
 )
 from apiserver_run import EVENTS, STEPS, Plan, Result, run
 from apiserver_simultaneous import Side, run_side
-from sandbox import RunError, Sandboxes
 
+from e2e.lab.processes import RunError
+from e2e.lab.sandbox import Sandboxes
+from e2e.lab.tools import ROOT
+
+TARGET = ROOT / "target"
 BAR_CHARACTERS = 30
 REDRAW_SECONDS = 0.5
 # Two kube-apiservers at the full rate saturate two cores. The stores then batch their writes, and requests can time out.

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from gateway import CallError, Endpoint, Json
-from load import TIMEOUT_SECONDS
+from e2e.lab.faults.load import TIMEOUT_SECONDS
+from e2e.lab.gateway import CallError, Endpoint, Json
 
 CLIENTS = 64
 # At the fixed rate, each of the verbs is sent this many times per second.

@@ -10,15 +10,16 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from apiserver import STARTUP_SECONDS, Apiserver, find_leader
 from apiserver_load import CLIENTS, RATE, STANDING_OBJECTS, Namespace, Sample
 from apiserver_waits import idle_shares, slow_calls
-from cluster import Cluster
-from gateway import Endpoint, retry
-from hosts import set_bridged
-from sandbox import RunError
-from situations import Environment
-from trial import log
+
+from e2e.lab.faults.apiserver import STARTUP_SECONDS, Apiserver
+from e2e.lab.faults.cluster import Cluster
+from e2e.lab.faults.environment import Environment
+from e2e.lab.faults.network import set_bridged
+from e2e.lab.gateway import Endpoint, retry
+from e2e.lab.processes import RunError
+from e2e.lab.sandbox import log
 
 # What kubeadm 1.34 passes to etcd, besides names, URLs and the certificates that `Cluster` sets.
 KUBEADM_FLAGS = (
@@ -138,7 +139,7 @@ def observe(event: Callable[[Cluster, int], None], cluster: Cluster, namespace: 
 
     def play() -> None:
         time.sleep(BEFORE_SECONDS)
-        event(cluster, retry(partial(find_leader, cluster), STARTUP_SECONDS))
+        event(cluster, cluster.await_leader(STARTUP_SECONDS))
         for member in cluster.members:
             member.await_reads(STARTUP_SECONDS)
         time.sleep(AFTER_SECONDS)

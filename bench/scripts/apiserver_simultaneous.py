@@ -8,11 +8,13 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from apiserver import STARTUP_SECONDS, Apiserver
 from apiserver_load import STANDING_OBJECTS, VERBS, Namespace
 from apiserver_run import STEADY_SECONDS, start_cluster
-from sandbox import RunError
-from trial import log
+
+from e2e.lab.faults.apiserver import STARTUP_SECONDS, Apiserver
+from e2e.lab.processes import RunError
+from e2e.lab.sandbox import log
+from e2e.lab.waiting import eventually
 
 # The first round begins this long after both sides are ready, so that the work of their startup has ended.
 SETTLE_SECONDS = 5
@@ -39,10 +41,7 @@ def meet(other: Path) -> float:
     own, draft = time.monotonic(), Path(f"{READY_FILE}.new")
     draft.write_text(repr(own))
     draft.rename(READY_FILE)
-    while not (other / READY_FILE).exists():
-        if time.monotonic() > own + STARTUP_SECONDS:
-            raise RunError("the other store did not become ready")
-        time.sleep(0.1)
+    eventually("the other store", (other / READY_FILE).exists, STARTUP_SECONDS, interval=0.1)
     return max(own, float((other / READY_FILE).read_text()))
 
 

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from apiserver_load import LONG_TIMEOUT_SECONDS
-from gateway import Endpoint
+
+from e2e.lab.gateway import Endpoint
 
 # Kubernetes' objective for the p99 of a request for one object. It is a bucket of kube-apiserver's histograms.
 SLOW_SECONDS = 1

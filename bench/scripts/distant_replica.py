@@ -3,7 +3,7 @@
 
 Rounds with and without the replica alternate, and each figure is the median of its rounds. The voters share one host, so that only the
 replica's packets pass through the router. Their data is in TMPDIR. The replica's is on a tmpfs, because it would not share their disk.
-It needs what suite.py needs.
+It needs root, ip and unshare.
 """
 
 import argparse
@@ -13,17 +13,22 @@ import re
 import shutil
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from collections import defaultdict
 from functools import partial
-from http.client import HTTPConnection
 from pathlib import Path
 
-from gateway import Endpoint, retry
-from hosts import Host
-from router import Router
-from sandbox import RunError, Sandboxes, command
+# The lab is in the package e2e, at the root of the repository.
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
+from e2e.lab.faults.network import Host
+from e2e.lab.faults.router import Router
+from e2e.lab.gateway import retry
+from e2e.lab.members import Identity, Member
+from e2e.lab.processes import RunError, command
+from e2e.lab.sandbox import Sandboxes
 
 ROUND_TRIP_SECONDS = 0.08
 STARTUP_SECONDS = 60
@@ -37,40 +42,28 @@ AT_THE_REPLICA = {"serializable read": ["--work=get-serializable"], "linearizabl
 EXPECTED_CHECKS = {"open_port", "backup_age", "compaction", "disk_latency"}
 
 
-class Server:
-    """One member. Its number selects its ports, so that several can share a host."""
-
-    def __init__(self, number: int, host: Host) -> None:
-        self.name, self.host, port = f"m{number}", host, 2379 + 10 * number
-        self.address, self.peer_url = f"{host.client_address}:{port}", f"http://{host.peer_address}:{port + 1}"
-        self.endpoint = Endpoint(partial(HTTPConnection, host.client_address, port))
-
-    def start(self, binary: Path, members: list["Server"], *flags: str) -> None:
-        words = [str(binary), f"--name={self.name}", "--initial-cluster=" + ",".join(f"{it.name}={it.peer_url}" for it in members), *flags]
-        words += [f"--{kind}-client-urls=http://{self.address}" for kind in ("listen", "advertise")]
-        words += [f"--{kind}-peer-urls={self.peer_url}" for kind in ("listen", "initial-advertise")]
-        with Path(f"{self.name}.log").open("ab") as log:
-            self.process = self.host.call(lambda: subprocess.Popen(words, stdout=log, stderr=log))
-
-    def wait_until_current(self) -> None:
-        retry(partial(self.endpoint.call, "/v3/kv/range", {"key": "AA=="}, 5), STARTUP_SECONDS)
-
-    def leads(self) -> bool:
-        status = self.endpoint.call("/v3/maintenance/status", {}, 5)
-        return bool(status["leader"] == status["header"]["member_id"])
+def identity(number: int, host: Host) -> Identity:
+    """The member's number selects its ports, so that several members can share a host."""
+    port = 2379 + 10 * number
+    return Identity(f"m{number}", f"http://{host.client_address}:{port}", f"http://{host.peer_address}:{port + 1}")
 
 
-def latencies(options: argparse.Namespace, server: Server, flags: list[str]) -> list[float]:
+def leads(member: Member) -> bool:
+    status = member.status()
+    return bool(status["leader"] == status["header"]["member_id"])
+
+
+def latencies(options: argparse.Namespace, server: Member, flags: list[str]) -> list[float]:
     """Runs one load, and returns its p50 and p99 in milliseconds."""
-    words = [options.bench, "load", f"--endpoints={server.address}", f"--seconds={options.seconds}", "--keys=100", *flags]
+    words = [options.bench, "load", f"--endpoints={server.identity.client_address}", f"--seconds={options.seconds}", "--keys=100", *flags]
     output = subprocess.check_output(words, encoding="utf-8")
     if ", 0 errors" not in output:
         raise RunError(f"requests have failed: {output!r}")
     return [float(number) * MILLISECONDS[unit] for number, unit in re.findall(r"p(?:50|99) ([\d.]+)(\w+),", output)[:2]]
 
 
-def check_doctor(binary: Path, replica: Server) -> None:
-    words = [str(binary), "doctor", "-w", "json", f"--endpoints={replica.address}"]
+def check_doctor(binary: Path, replica: Member) -> None:
+    words = [str(binary), "doctor", "-w", "json", f"--endpoints={replica.identity.client_address}"]
     diagnosis = json.loads(subprocess.run(words, capture_output=True, check=False).stdout)
     findings = [finding["text"] for finding in diagnosis["findings"] if finding["check"] not in EXPECTED_CHECKS]
     if findings or [role["role"] for role in diagnosis["roles"]] != ["replica"]:
@@ -86,32 +79,31 @@ def measure(options: argparse.Namespace) -> dict[str, list[list[float]]]:
     far.call(lambda: Router([near, far])).round_trip_seconds = ROUND_TRIP_SECONDS
     Path("far").mkdir()
     command("mount", "-t", "tmpfs", "far", "far")
-    voters, replica = [Server(number, near) for number in range(3)], Server(3, far)
+    cluster, joiner = [identity(number, near) for number in range(3)], identity(3, far)
+    voters = [Member(options.kelson, voter, cluster, host=near) for voter in cluster]
     for voter in voters:
-        voter.start(options.kelson, voters)
-    for voter in voters:
-        voter.wait_until_current()
+        voter.await_reads()
     rounds = defaultdict(list)
 
     def load_the_leader(condition: str) -> None:
         time.sleep(SETTLE_SECONDS)
         for name, flags in AT_THE_LEADER.items():
-            rounds[f"{name}, {condition}"].append(latencies(options, next(filter(Server.leads, voters)), flags))
+            rounds[f"{name}, {condition}"].append(latencies(options, next(filter(leads, voters)), flags))
 
     for _ in range(options.rounds):
         load_the_leader("without a replica")
-        addition = {"peerURLs": [replica.peer_url], "isLearner": True}
+        addition = {"peerURLs": [joiner.peer_url], "isLearner": True}
         added = retry(partial(voters[0].endpoint.call, "/v3/cluster/member/add", addition, 10), STARTUP_SECONDS)
-        replica.start(options.kelson, [*voters, replica], "--replica", "--data-dir=far/data")
-        replica.wait_until_current()
+        replica = Member(options.kelson, joiner, [*cluster, joiner], "--replica", directory=Path("far"), host=far)
+        replica.await_reads()
         load_the_leader("with a replica")
-        replica.wait_until_current()
+        replica.await_reads()
         for name, flags in AT_THE_REPLICA.items():
             rounds[f"at the replica: {name}"].append(latencies(options, replica, ["--clients=1", *flags]))
         check_doctor(options.kelson, replica)
         voters[0].endpoint.call("/v3/cluster/member/remove", {"ID": added["member"]["ID"]}, 10)
-        replica.process.wait(STARTUP_SECONDS)
-        shutil.rmtree("far/data")
+        replica.await_exit(STARTUP_SECONDS)
+        shutil.rmtree(replica.data)
     return rounds
 
 

@@ -1,12 +1,11 @@
 #!/usr/bin/env python3
 """Kills and restarts the leader ten times, with the third of three members 80 ms away, and compares Kelson with etcd.
 
-    sites.py KELSON ETCD
-
 It prints the median latency of the puts through the two near members, and the share of the time in which a near member led.
-It needs what suite.py needs.
+It needs root, ip, unshare and openssl.
 """
 
+import argparse
 import signal
 import statistics
 import sys
@@ -16,10 +15,13 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from cluster import Cluster
-from load import PREFIX, Writer, put
-from sandbox import Sandboxes
-from situations import Environment
+# The lab is in the package e2e, at the root of the repository.
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
+from e2e.lab.faults.cluster import Cluster
+from e2e.lab.faults.environment import Environment
+from e2e.lab.faults.load import PREFIX, Writer, put
+from e2e.lab.sandbox import Sandboxes
 
 KILLS = 10
 DOWN_SECONDS, UP_SECONDS = 3, 25
@@ -52,9 +54,11 @@ def measure(binary: Path) -> str:
 
 
 def main() -> None:
-    if len(sys.argv[1:]) != len(("kelson", "etcd")):
-        sys.exit(__doc__)
-    binaries = {"Kelson": Path(sys.argv[1]).resolve(), "etcd": Path(sys.argv[2]).resolve()}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("kelson", type=Path)
+    parser.add_argument("etcd", type=Path)
+    options = parser.parse_args()
+    binaries = {"Kelson": options.kelson.resolve(), "etcd": options.etcd.resolve()}
     with tempfile.TemporaryDirectory() as logs, ThreadPoolExecutor() as pool, Sandboxes() as sandboxes:
         results = {name: pool.submit(sandboxes.call, measure, binary, Path(logs, name)) for name, binary in binaries.items()}
         for name, result in results.items():

@@ -1,55 +1,31 @@
-#!/usr/bin/env python3
-"""Runs a round of calls with real Python clients against a new member of Kelson or etcd.
-
-Usage: python_clients.py BINARY
-Needs: pip install etcd3gw grpcio websocket-client
-"""
+"""Runs a round of calls with each of three real Python clients. To validate these tests, set KELSON to an etcd binary."""
 
 import base64
-import contextlib
 import json
-import socket
-import subprocess
-import sys
-import tempfile
-from collections.abc import Iterator
-from importlib.metadata import version
 
-import etcd3gw
-import grpc
-import websocket
+import pytest
+
+from e2e.lab.members import Member, loopback
+from e2e.lab.tools import kelson, python_module
+
+pytestmark = pytest.mark.long
 
 TIMEOUT_SECONDS = 30
 
 
-def free_port() -> int:
-    """Returns a loopback port that was free a moment ago."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
+@pytest.fixture
+def address(scratch):
+    """The client address of a new member, which also listens on the Unix socket client.sock in the scratch directory."""
+    identity = loopback("m1", other_client_urls=(f"unix://{scratch}/client.sock",))
+    with Member(kelson(), identity, [identity], directory=scratch) as member:
+        member.await_reads()
+        yield identity.client_address
 
 
-@contextlib.contextmanager
-def member(binary: str) -> Iterator[tuple[int, str]]:
-    """Runs a member, and yields its client port and the path of its Unix socket."""
-    port, peer = free_port(), f"http://127.0.0.1:{free_port()}"
-    with tempfile.TemporaryDirectory() as directory:
-        path = f"{directory}/client.sock"
-        flags = [
-            f"--data-dir={directory}/data",
-            f"--listen-client-urls=http://127.0.0.1:{port},unix://{path}",
-            f"--advertise-client-urls=http://127.0.0.1:{port}",
-            f"--listen-peer-urls={peer}",
-            f"--initial-advertise-peer-urls={peer}",
-            f"--initial-cluster=default={peer}",
-            "--log-level=error",
-        ]
-        with subprocess.Popen([binary, *flags]) as process:
-            try:
-                with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
-                    grpc.channel_ready_future(channel).result(TIMEOUT_SECONDS)
-                yield port, path
-            finally:
-                process.kill()
+@pytest.fixture
+def client(address):
+    host, port = address.split(":")
+    return python_module("etcd3gw").client(host=host, port=int(port), timeout=TIMEOUT_SECONDS)
 
 
 def field(number: int, content: bytes) -> bytes:
@@ -57,10 +33,16 @@ def field(number: int, content: bytes) -> bytes:
     return bytes([number << 3 | 2, len(content)]) + content
 
 
-def grpcio_round(target: str, compression: grpc.Compression) -> None:
+@pytest.mark.parametrize(
+    ("target", "compression"),
+    [("unix://{scratch}/client.sock", "NoCompression"), ("ipv4:{address},{address}", "NoCompression"), ("{address}", "Gzip")],
+    ids=["unix-socket", "list-of-addresses", "gzip"],
+)
+def test_grpcio(target, compression, address, scratch):
     """Watches a key, writes it, reads it and deletes it."""
+    grpc = python_module("grpc")
     key, value = field(1, b"grpcio"), b"v" * 100
-    with grpc.insecure_channel(target, compression=compression) as channel:
+    with grpc.insecure_channel(target.format(address=address, scratch=scratch), compression=grpc.Compression[compression]) as channel:
 
         def call(method: str, request: bytes) -> bytes:
             return channel.unary_unary(f"/etcdserverpb.KV/{method}")(request, timeout=TIMEOUT_SECONDS)
@@ -77,9 +59,8 @@ def grpcio_round(target: str, compression: grpc.Compression) -> None:
         watch.cancel()
 
 
-def etcd3gw_round(port: int) -> None:
+def test_etcd3gw(client):
     """Uses keys, transactions, a lease, a lock, a watch and the member list."""
-    client = etcd3gw.client(host="127.0.0.1", port=port, timeout=TIMEOUT_SECONDS)
     assert client.status()["version"].startswith("3.")
     assert len(client.members()) == 1
     assert client.create("a/1", "one")
@@ -107,34 +88,12 @@ def etcd3gw_round(port: int) -> None:
     assert client.get("a/1") == []
 
 
-def websocket_round(port: int) -> None:
+def test_websocket_client(address, client):
     """Receives an event over WebSocket."""
     key = base64.b64encode(b"socket").decode()
-    connection = websocket.create_connection(f"ws://127.0.0.1:{port}/v3/watch", timeout=TIMEOUT_SECONDS)
+    connection = python_module("websocket").create_connection(f"ws://{address}/v3/watch", timeout=TIMEOUT_SECONDS)
     connection.send(json.dumps({"create_request": {"key": key}}))
     assert json.loads(connection.recv())["result"]["created"]
-    etcd3gw.client(host="127.0.0.1", port=port).put("socket", "value")
+    client.put("socket", "value")
     assert json.loads(connection.recv())["result"]["events"][0]["kv"]["key"] == key
     connection.close()
-
-
-def main() -> None:
-    """Runs all rounds, and prints a line for each one that passes."""
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    with member(sys.argv[1]) as (port, path):
-        for name, target, compression in [
-            ("a Unix socket", f"unix://{path}", grpc.Compression.NoCompression),
-            ("a list of addresses", f"ipv4:127.0.0.1:{port},127.0.0.1:{port}", grpc.Compression.NoCompression),
-            ("gzip", f"127.0.0.1:{port}", grpc.Compression.Gzip),
-        ]:
-            grpcio_round(target, compression)
-            print(f"ok: grpcio {version('grpcio')} with {name}")
-        etcd3gw_round(port)
-        print(f"ok: etcd3gw {version('etcd3gw')}")
-        websocket_round(port)
-        print(f"ok: websocket-client {version('websocket-client')}")
-
-
-if __name__ == "__main__":
-    main()

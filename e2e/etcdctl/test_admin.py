@@ -1,25 +1,22 @@
-#!/usr/bin/env python3
 """Compares what the commands that administer a cluster print, and whether they succeed, between `kelson` and etcdctl.
 
-    ETCD=<etcd binary> KELSON=<kelson binary> ETCDCTL=<etcdctl binary> admin.py [--verbose]
-
 Each client runs the same table on a new cluster, once of etcd and once of Kelson. Only times, terms and random ids are masked.
-`--verbose` prints every output.
+`pytest -s` shows every output.
 """
 
 import json
-import os
 import re
 import shlex
-import socket
 import subprocess
-import sys
 import tempfile
-import time
-import urllib.request
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
+
+import pytest
+
+from e2e.lab.members import Identity, Member, loopback
+from e2e.lab.tools import kelson, program
+from e2e.lab.waiting import eventually
 
 TIMEOUT_SECONDS = 60
 # Each line begins with a mark. `< TEXT` at its end is standard input, and `> NAME` gives the id that it prints a name.
@@ -236,50 +233,46 @@ def masked(line: str, text: str, ids: dict[str, int]) -> str:
 class Run:
     """A new cluster of `server`, and what `client` has printed for each command."""
 
-    def __init__(self, server: str, client: str, ports: list[int], stack: ExitStack) -> None:
-        self.server, self.client, self.stack = server, client, stack
-        self.scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        names = ("client1", "peer1", "client2", "peer2", "down")
-        self.words = {name: f"http://127.0.0.1:{port}" for name, port in zip(names, ports, strict=True)}
-        self.words |= {"root": "--user root:r00t:with:colons", "binary": "b\udcff", "version": "3.6" if server == ETCD else "0.3"}
+    def __init__(self, server: Path, client: Path, identities: list[Identity], scratch: Path, stack: ExitStack) -> None:
+        self.server, self.client, self.identities, self.scratch, self.stack = server, client, identities, scratch, stack
+        self.etcdctl, self.members = program("etcdctl"), {}
+        first, second, down = identities
+        self.words = {"client1": first.client_url, "peer1": first.peer_url, "client2": second.client_url, "peer2": second.peer_url}
+        self.words |= {"down": down.client_url, "root": "--user root:r00t:with:colons", "binary": "b\udcff"}
+        self.words |= {"version": "3.6" if server == program("etcd") else "0.3"}
         self.words |= {"name2": "m2", "latest": "latest"}
-        self.variables = {"ETCDCTL_ENDPOINTS": f"127.0.0.1:{ports[0]}", "ETCDCTL_COMMAND_TIMEOUT": "1m", "ETCDCTL_DIAL_TIMEOUT": "1m"}
+        self.variables = {"ETCDCTL_ENDPOINTS": first.client_address, "ETCDCTL_COMMAND_TIMEOUT": "1m", "ETCDCTL_DIAL_TIMEOUT": "1m"}
         self.ids: dict[str, int] = {}
         # Each command, with whether it has succeeded and its output. For `=`, etcdctl's result on this cluster follows.
         self.printed: list[tuple[str, tuple[bool, str], tuple[bool, str] | None]] = []
         self.start(1, "new")
-        self.words["m1"] = self.until(ETCDCTL, "member list")[1].split(",")[0]
+        self.words["m1"] = self.until(self.etcdctl, "member list")[1].split(",")[0]
 
     def start(self, number: int, state: str) -> None:
-        client, peer = self.words[f"client{number}"], self.words[f"peer{number}"]
-        cluster = ",".join(f"m{each}={self.words[f'peer{each}']}" for each in range(1, number + 1))
-        flags = f"""--name m{number} --data-dir {tempfile.mkdtemp(dir=self.scratch)} --listen-client-urls {client} --advertise-client-urls {client}
-            --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {cluster} --initial-cluster-state {state}
-            --unsafe-no-fsync --strict-reconfig-check=false --bcrypt-cost 4 --election-timeout 2000"""
-        self.last = self.stack.enter_context(subprocess.Popen([self.server, *flags.split()], env={}, stderr=subprocess.DEVNULL))
-        self.stack.callback(self.last.kill)
+        flags = f"--initial-cluster-state {state} --unsafe-no-fsync --strict-reconfig-check=false --bcrypt-cost 4 --election-timeout 2000"
+        directory = Path(tempfile.mkdtemp(prefix=f"{self.client.name}-", dir=self.scratch))
+        member = Member(self.server, self.identities[number - 1], self.identities[:number], *flags.split(), directory=directory)
+        self.members[number] = self.stack.enter_context(member)
 
     def start_second_member(self) -> None:
-        if self.last.args[2] == "m2":
-            self.last.kill()
-            self.last.wait()
+        if 2 in self.members:
+            self.members[2].kill()
         self.start(2, "existing")
-        self.until(ETCDCTL, "member list", "started, m2")
-        self.until(ETCDCTL, f"endpoint status --endpoints {self.words['client2']}")
+        self.until(self.etcdctl, "member list", "started, m2")
+        self.until(self.etcdctl, f"endpoint status --endpoints {self.words['client2']}")
 
     def wait_for_second_member(self) -> None:
-        self.until(ETCDCTL, f"get key --endpoints {self.words['client2']}")
+        self.until(self.etcdctl, f"get key --endpoints {self.words['client2']}")
 
     def write_history(self) -> None:
         for name in ("older", "revision"):
-            self.words[name] = json.loads(self.call(ETCDCTL, f"put key {name} -w json")[1])["header"]["revision"]
+            self.words[name] = json.loads(self.call(self.etcdctl, f"put key {name} -w json")[1])["header"]["revision"]
 
     def raise_alarm(self) -> None:
-        body = json.dumps({"action": "ACTIVATE", "memberID": int(self.words["m1"], 16), "alarm": "NOSPACE"})
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        opener.open(f"{self.words['client1']}/v3/maintenance/alarm", body.encode(), TIMEOUT_SECONDS).close()
+        alarm = {"action": "ACTIVATE", "memberID": int(self.words["m1"], 16), "alarm": "NOSPACE"}
+        self.members[1].endpoint.call("/v3/maintenance/alarm", alarm, TIMEOUT_SECONDS)
 
-    def call(self, client: str, line: str, text: str = "") -> tuple[bool, str]:
+    def call(self, client: Path, line: str, text: str = "") -> tuple[bool, str]:
         # etcdctl refuses a flag whose variable is set.
         variables = {name: value for name, value in self.variables.items() if name[8:].lower().replace("_", "-") + " " not in line}
         command = [client, *shlex.split(line)]
@@ -287,30 +280,34 @@ class Run:
         self.stderr = ended.stderr
         return ended.returncode == 0, ended.stdout.decode(errors="surrogateescape")
 
-    def until(self, client: str, line: str, text: str = "") -> tuple[bool, str]:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while not ((result := self.call(client, line))[0] and text in result[1]):
-            assert time.monotonic() < deadline, f"{line} keeps failing on {self.server}: {self.stderr}"
-            time.sleep(0.1)
-        return result
+    def until(self, client: Path, line: str, text: str = "") -> tuple[bool, str]:
+        def attempt() -> tuple[bool, str]:
+            has_succeeded, output = self.call(client, line)
+            assert has_succeeded and text in output, self.stderr
+            return has_succeeded, output
+
+        return eventually(f"the success of `{line}` on {self.server}", attempt, TIMEOUT_SECONDS, interval=0.1, tolerate=AssertionError)
 
     def beside_etcdctl(self, line: str) -> list[tuple[bool, str]]:
         """Returns the results of the client and of etcdctl, from a moment in which the cluster's sizes and indexes did not change."""
-        deadline, before = time.monotonic() + TIMEOUT_SECONDS, None
-        while True:
-            results = [self.call(client, line) for client in (self.client, ETCDCTL)]
-            ours, after = ((has_succeeded, masked(line, output, {})) for has_succeeded, output in results)
-            if after in (ours, before) or time.monotonic() > deadline:
-                return [ours, after]
-            before = after
+        earlier = []
+
+        def attempt() -> list[tuple[bool, str]] | None:
+            results = [self.call(client, line) for client in (self.client, self.etcdctl)]
+            ours, theirs = ((has_succeeded, masked(line, output, {})) for has_succeeded, output in results)
+            is_settled = theirs in (ours, *earlier[-1:])
+            earlier.append(theirs)
+            return [ours, theirs] if is_settled else None
+
+        return eventually(f"a stable output of `{line}`", attempt, TIMEOUT_SECONDS, interval=0)
 
     def command(self, mark: str, template: str, flags: str) -> None:
         template, _, name = template.partition(" > ")
         template, _, text = template.partition(" < ")
         label = " ".join(part for part in (flags, template) if part)
-        line = re.sub(r"(\w+)\|(\w+)", r"\1" if self.client == ETCDCTL else r"\2", label).format(**self.words)
+        line = re.sub(r"(\w+)\|(\w+)", r"\1" if self.client == self.etcdctl else r"\2", label).format(**self.words)
         if mark == "=":
-            if self.client != ETCDCTL:
+            if self.client != self.etcdctl:
                 self.printed.append((label, *self.beside_etcdctl(line)))
             return
         has_succeeded, output = self.until(self.client, line) if mark == "~" else self.call(self.client, line, text)
@@ -333,48 +330,22 @@ class Run:
                     self.command(mark, template, each)
 
 
-def run(server: str, client: str, ports: list[int]) -> list[tuple[str, tuple[bool, str], tuple[bool, str] | None]]:
+def run(server: Path, client: Path, identities: list[Identity], scratch: Path) -> list[tuple[str, tuple[bool, str], tuple[bool, str] | None]]:
     with ExitStack() as stack:
-        session = Run(server, client, ports, stack)
+        session = Run(server, client, identities, scratch, stack)
         for lines, flags in ((TABLE, ""), (TABLE, "-w json"), (TABLE, "-w fields"), (END, "")):
             session.table(lines, flags)
         return session.printed
 
 
-def compare(server: str, ports: list[int]) -> list[bool]:
-    """Prints the differences on `server`. Returns for each command whether it differs."""
-    expected, differs = (result for _, result, _ in run(server, ETCDCTL, ports)), []
-    for label, ours, beside in run(server, KELSON, ports):
+@pytest.mark.ci
+def test_administration_commands_print_what_etcdctl_prints(server, scratch):
+    # Both clusters use the same URLs, because the commands print them.
+    identities = [loopback(name) for name in ("m1", "m2", "down")]
+    expected, differences = (result for _, result, _ in run(server, program("etcdctl"), identities, scratch)), []
+    for label, ours, beside in run(server, kelson(), identities, scratch):
         theirs = beside or next(expected)
-        differs.append(theirs != ours)
+        print(f"{label!a}: {ours!r}")
         if theirs != ours:
-            print(f"DIFF {label!a} on {server}\n  etcdctl: {theirs!r:.1500}\n  kelson:  {ours!r:.1500}")
-        elif "--verbose" in sys.argv:
-            print(f"same {label!a} on {server}: {ours!r}")
-    return differs
-
-
-def free_ports(count: int) -> list[int]:
-    """Returns ports below those that the kernel gives to connections, which could take one before its member starts."""
-    ports, port = [], 10000 + os.getpid() % 1000 * 10
-    while len(ports) < count:
-        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            ports.append(port)
-        port += 1
-    return ports
-
-
-def main() -> int:
-    ports = free_ports(10)
-    with ThreadPoolExecutor() as pool:
-        differs = [each for of_server in pool.map(compare, (ETCD, KELSON), (ports[:5], ports[5:])) for each in of_server]
-    count, differences = len(differs), sum(differs)
-    print(f"{count} commands, {differences} differ")
-    return 1 if differences else 0
-
-
-if __name__ == "__main__":
-    if not {"ETCD", "KELSON", "ETCDCTL"} <= set(os.environ):
-        sys.exit(__doc__)
-    ETCD, KELSON, ETCDCTL = (str(Path(os.environ[name]).resolve()) for name in ("ETCD", "KELSON", "ETCDCTL"))
-    sys.exit(main())
+            differences.append(f"{label!a}\n  etcdctl: {theirs!r:.1500}\n  kelson:  {ours!r:.1500}")
+    assert not differences, "\n".join([f"{len(differences)} commands differ:", *differences])

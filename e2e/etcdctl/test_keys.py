@@ -1,24 +1,20 @@
-#!/usr/bin/env python3
 """Compares what `kelson get`, `put`, `del` and `watch` print with what etcdctl prints, byte for byte.
 
-    ETCD=<etcd binary> KELSON=<kelson binary> ETCDCTL=<etcdctl binary> keys.py
-
-Each client runs the same commands on a new member with the same ids, first of etcd and then of Kelson. The member has the
+Each client runs the same commands on a new member with the same ids, once of etcd and once of Kelson. The member has the
 certificates of `kelson init`, so this also shows that Go accepts them.
 """
 
-import http.client
-import json
-import os
 import shlex
-import socket
 import ssl
 import subprocess
-import sys
 import tempfile
 import threading
-import time
 from pathlib import Path
+
+import pytest
+
+from e2e.lab.members import Identity, Member, loopback
+from e2e.lab.tools import kelson, program
 
 TIMEOUT_SECONDS = 60
 FORMATS = ("", "-w json", "-w fields", "--hex", "--hex -w fields")
@@ -81,23 +77,15 @@ ENDS = (b"END", b"RU5E", rb"\x45\x4e\x44")
 class Run:
     """A new member, and what one client has printed for each command."""
 
-    def __init__(self, client: str, directory: Path, port: int) -> None:
-        self.client, self.port = client, port
+    def __init__(self, client: Path, directory: Path, member: Member) -> None:
+        self.client, self.member = client, member
         self.printed: list[tuple[str, bool, bytes]] = []
-        self.variables = {"ETCDCTL_ENDPOINTS": f"127.0.0.1:{port}", "ETCDCTL_CACERT": str(directory / "client-ca.crt")}
+        self.variables = {"ETCDCTL_ENDPOINTS": member.identity.client_address, "ETCDCTL_CACERT": str(directory / "client-ca.crt")}
         self.variables |= {"ETCDCTL_CERT": str(directory / "root.crt"), "ETCDCTL_KEY": str(directory / "root.key")}
         self.variables |= {"ETCDCTL_COMMAND_TIMEOUT": "1m", "ETCDCTL_DIAL_TIMEOUT": "1m"}
 
-    def post(self, path: str, body: object) -> None:
-        context = ssl.create_default_context(cafile=self.variables["ETCDCTL_CACERT"])
-        context.load_cert_chain(self.variables["ETCDCTL_CERT"], self.variables["ETCDCTL_KEY"])
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=TIMEOUT_SECONDS)
-        connection.request("POST", path, json.dumps(body))
-        response = connection.getresponse()
-        assert response.status == http.HTTPStatus.OK, response.read()
-
     def etcdctl(self, *arguments: str, text: str = "") -> None:
-        subprocess.run([os.environ["ETCDCTL"], *arguments], input=text.encode(), env=self.variables, capture_output=True, check=True)
+        subprocess.run([program("etcdctl"), *arguments], input=text.encode(), env=self.variables, capture_output=True, check=True)
 
     def command(self, line: str, flags: str = "") -> None:
         line, _, text = line.partition(" < ")
@@ -121,7 +109,7 @@ class Run:
         self.printed.append((f"{line} {flags}", True, output))
 
     def all_commands(self) -> None:
-        self.post("/v3/lease/grant", {"ID": 0x1F, "TTL": 3600})
+        self.member.endpoint.call("/v3/lease/grant", {"ID": 0x1F, "TTL": 3600}, TIMEOUT_SECONDS)
         for line in (WRITES + READS).replace("\nlines\n", "\0lines\0").strip().split("\n"):
             for flags in FORMATS if line else ():
                 self.command(line.replace("\0", "\n"), flags)
@@ -146,44 +134,30 @@ class Run:
             self.command("watch a --rev 2", flags)
 
 
-def run(server: str, client: str, directory: Path, ports: list[int]) -> list[tuple[str, bool, bytes]]:
-    client_url, peer_url = (f"https://127.0.0.1:{port}" for port in ports)
-    flags = f"""--name m1 --max-txn-ops 4000 --unsafe-no-fsync --listen-client-urls {client_url} --advertise-client-urls {client_url}
-        --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url} --initial-cluster m1={peer_url}
-        --cert-file server.crt --key-file server.key --trusted-ca-file client-ca.crt --client-cert-auth
-        --peer-cert-file peer.crt --peer-key-file peer.key --peer-trusted-ca-file peer-ca.crt --peer-client-cert-auth
-        --client-cert-file ../root.crt --client-key-file ../root.key"""
-    command = [server, "--data-dir", tempfile.mkdtemp(dir=directory), *flags.split()]
-    with subprocess.Popen(command, cwd=directory / "m1", env={}, stderr=subprocess.DEVNULL) as member:
-        try:
-            session, deadline = Run(client, directory, ports[0]), time.monotonic() + TIMEOUT_SECONDS
-            while subprocess.run([os.environ["ETCDCTL"], "get", "a"], env=session.variables, capture_output=True, check=False).returncode:
-                assert member.poll() is None and time.monotonic() < deadline, f"{server} does not serve"
-            session.all_commands()
-            return session.printed
-        finally:
-            member.kill()
+def run(server: Path, client: Path, cluster: Path, identity: Identity) -> list[tuple[str, bool, bytes]]:
+    """Runs all commands of `client` on a new member. `cluster` is the directory that `kelson init` has created."""
+    flags = f"""--max-txn-ops 4000 --unsafe-no-fsync
+        --cert-file {cluster}/m1/server.crt --key-file {cluster}/m1/server.key --trusted-ca-file {cluster}/m1/client-ca.crt --client-cert-auth
+        --peer-cert-file {cluster}/m1/peer.crt --peer-key-file {cluster}/m1/peer.key --peer-trusted-ca-file {cluster}/m1/peer-ca.crt
+        --peer-client-cert-auth --client-cert-file {cluster}/root.crt --client-key-file {cluster}/root.key"""
+    tls = ssl.create_default_context(cafile=cluster / "client-ca.crt")
+    tls.load_cert_chain(cluster / "root.crt", cluster / "root.key")
+    directory = Path(tempfile.mkdtemp(prefix=f"{client.name}-", dir=cluster.parent))
+    with Member(server, identity, [identity], *flags.split(), directory=directory, tls=tls) as member:
+        member.await_reads()
+        session = Run(client, cluster, member)
+        session.all_commands()
+        return session.printed
 
 
-def main() -> int:
-    if not {"ETCD", "KELSON", "ETCDCTL"} <= set(os.environ):
-        sys.exit(__doc__)
-    etcd, kelson, etcdctl = (str(Path(os.environ[name]).resolve()) for name in ("ETCD", "KELSON", "ETCDCTL"))
-    with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
-        ports = [first.getsockname()[1], second.getsockname()[1]]
-    count, differences = 0, 0
-    with tempfile.TemporaryDirectory() as scratch:
-        subprocess.run([kelson, "init", scratch, "m1=127.0.0.1"], stdout=subprocess.DEVNULL, check=True)
-        for server in (etcd, kelson):
-            expected, found = (run(server, client, Path(scratch), ports) for client in (etcdctl, kelson))
-            for (line, *theirs), (_, *ours) in zip(expected, found, strict=True):
-                count += 1
-                if theirs != ours:
-                    differences += 1
-                    print(f"DIFF {line!a} on {server}\n  etcdctl: {theirs!a:.900}\n  kelson:  {ours!a:.900}")
-    print(f"{count} commands, {differences} differ")
-    return 1 if differences else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.ci
+def test_key_commands_print_what_etcdctl_prints(server, scratch):
+    cluster, identity = scratch / "cluster", loopback("m1", client_scheme="https", peer_scheme="https")
+    subprocess.run([kelson(), "init", cluster, "m1=127.0.0.1"], stdout=subprocess.DEVNULL, check=True)
+    expected, found = (run(server, client, cluster, identity) for client in (program("etcdctl"), kelson()))
+    differences = [
+        f"{line!a}\n  etcdctl: {theirs!a:.900}\n  kelson:  {ours!a:.900}"
+        for (line, *theirs), (_, *ours) in zip(expected, found, strict=True)
+        if theirs != ours
+    ]
+    assert not differences, "\n".join([f"{len(differences)} of {len(found)} commands differ:", *differences])

@@ -1,19 +1,24 @@
-"""A CA and the certificate that all peers share, made with `openssl ca`, which can set an expiry to the second."""
+"""Makes certificates with `openssl ca`, which can set an expiry to the second."""
 
+import ipaddress
 import time
+from collections.abc import Iterable
 from pathlib import Path
 
-from hosts import HUB_ADDRESS, Host
-from sandbox import command
+from e2e.lab.processes import command
 
+DAY_SECONDS = 86400
+# A certificate is valid from this long before it is issued.
+BACKDATE_SECONDS = 60
+NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
 CONFIGURATION = """
 [ca]
-default_ca = peers
-[peers]
-database = pki/index
-new_certs_dir = pki
-certificate = pki/ca.crt
-private_key = pki/ca.key
+default_ca = authority
+[authority]
+database = {records}/index
+new_certs_dir = {records}
+certificate = {certificate}
+private_key = {key}
 rand_serial = yes
 unique_subject = no
 default_md = sha256
@@ -24,39 +29,45 @@ commonName = supplied
 [extensions]
 keyUsage = digitalSignature
 extendedKeyUsage = serverAuth, clientAuth
-subjectAltName = {names}
 """
-DAY_SECONDS = 86400
 
 
-def timestamp(seconds: float) -> str:
-    return time.strftime("%y%m%d%H%M%SZ", time.gmtime(seconds))
+class Authority:
+    """A new certificate authority. Its files are `NAME.crt` and `NAME.key` in `directory`, which is created if necessary."""
 
+    def __init__(self, directory: Path, name: str = "ca") -> None:
+        self.directory = directory.absolute()
+        self.certificate, self.key = self.directory / f"{name}.crt", self.directory / f"{name}.key"
+        self._records = self.directory / f"{name}.records"
+        self._records.mkdir(parents=True)
+        (self._records / "index").touch()
+        command("openssl", "req", *NEW_KEY, "-x509", "-subj", f"/CN={name}", "-keyout", self.key, "-out", self.certificate)
 
-class Certificates:
-    FLAGS = (
-        "--peer-cert-file=pki/peer.crt",
-        "--peer-key-file=pki/peer.key",
-        "--peer-trusted-ca-file=pki/ca.crt",
-        "--peer-client-cert-auth",
-    )
+    def issue(self, name: str, hosts: Iterable[str] = (), lifetime_seconds: int = DAY_SECONDS) -> float:
+        """Writes `NAME.crt` and `NAME.key` for a server or a client, and returns the certificate's expiry in Unix time.
 
-    def __init__(self, hosts: list[Host], lifetime_seconds: int) -> None:
-        Path("pki").mkdir()
-        Path("pki/index").touch()
-        names = ", ".join(f"DNS:{host.name}, IP:{host.peer_address}, IP:{host.client_address}" for host in hosts)
-        # A balancer listens on the hub's address.
-        Path("pki/ca.cnf").write_text(CONFIGURATION.format(names=f"{names}, IP:{HUB_ADDRESS}"))
-        request = ["openssl", "req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-        command(*request, "-x509", "-subj", "/CN=ca", "-keyout", "pki/ca.key", "-out", "pki/ca.crt")
-        command(*request, "-subj", "/CN=peer", "-keyout", "pki/peer.key", "-out", "pki/peer.csr")
-        self.issue(lifetime_seconds)
-
-    def issue(self, lifetime_seconds: int) -> None:
-        """Replaces the certificate, and sets `expiry` to its end in Unix time. Both servers reload it when they need it."""
+        `name` is also the common name, and `hosts` are IP addresses or host names. Issuing a name again keeps the key and replaces
+        the certificate atomically, so a running member can reload it.
+        """
+        request, configuration, issued = (self._records / f"{name}.{suffix}" for suffix in ("csr", "cnf", "crt"))
+        if not request.exists():
+            command("openssl", "req", *NEW_KEY, "-subj", f"/CN={name}", "-keyout", self.directory / f"{name}.key", "-out", request)
+        text = CONFIGURATION.format(records=self._records, certificate=self.certificate, key=self.key)
+        names = ", ".join(map(_alternative_name, hosts))
+        configuration.write_text(text + (f"subjectAltName = {names}\n" if names else ""))
         now = time.time()
-        self.expiry = now + lifetime_seconds
-        period = ["-startdate", timestamp(now - 60), "-enddate", timestamp(self.expiry)]
-        files = ["-config", "pki/ca.cnf", "-in", "pki/peer.csr", "-out", "pki/new.crt"]
-        command("openssl", "ca", "-batch", "-notext", *period, *files)
-        Path("pki/new.crt").replace("pki/peer.crt")
+        period = ["-startdate", _timestamp(now - BACKDATE_SECONDS), "-enddate", _timestamp(now + lifetime_seconds)]
+        command("openssl", "ca", "-batch", "-notext", *period, "-config", configuration, "-in", request, "-out", issued)
+        issued.replace(self.directory / f"{name}.crt")
+        return now + lifetime_seconds
+
+
+def _alternative_name(host: str) -> str:
+    try:
+        return f"IP:{ipaddress.ip_address(host)}"
+    except ValueError:
+        return f"DNS:{host}"
+
+
+def _timestamp(seconds: float) -> str:
+    return time.strftime("%y%m%d%H%M%SZ", time.gmtime(seconds))

@@ -2,10 +2,14 @@
 
 import http.client
 import json
-import time
+import ssl
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, Self, TypeVar
+from urllib.parse import urlsplit
+
+from e2e.lab.waiting import TimedOut, eventually
 
 Result = TypeVar("Result")
 Json = dict[str, Any]
@@ -22,6 +26,14 @@ class Endpoint:
         self._connect = connect
         self._headers = {"Content-Type": "application/json", **(headers or {})}
         self._idle: deque[http.client.HTTPConnection] = deque()
+
+    @classmethod
+    def at(cls, url: str, tls: ssl.SSLContext | None = None, headers: dict[str, str] | None = None) -> Self:
+        """Returns the endpoint at an http or https URL."""
+        parts = urlsplit(url)
+        if parts.scheme == "https":
+            return cls(partial(http.client.HTTPSConnection, parts.netloc, context=tls), headers)
+        return cls(partial(http.client.HTTPConnection, parts.netloc), headers)
 
     def open_connections(self, count: int) -> None:
         """Replaces the idle connections by `count` new ones, so that so many concurrent calls need no handshake."""
@@ -65,11 +77,8 @@ class Endpoint:
 
 def retry(function: Callable[[], Result], seconds: float) -> Result:
     """Calls a function until it raises no `CallError`, and raises the last one after `seconds`."""
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            return function()
-        except CallError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.2)
+    try:
+        # The list makes every result true.
+        return eventually("a successful call", lambda: [function()], seconds, tolerate=CallError)[0]
+    except TimedOut as timeout:
+        raise CallError(str(timeout.__cause__)) from timeout

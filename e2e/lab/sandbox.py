@@ -13,8 +13,12 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import NoReturn, Self, TypeVar, cast
+
+from e2e.lab.processes import RunError
+from e2e.lab.tools import ROOT, require, require_root, search_path
 
 Argument = TypeVar("Argument")
 Result = TypeVar("Result")
@@ -22,10 +26,6 @@ Result = TypeVar("Result")
 # Ends a run that hangs. The slowest run that does not takes about two minutes.
 DEADLINE_SECONDS = 420
 UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-
-
-class RunError(Exception):
-    """A run ended without a result."""
 
 
 class Sandboxes:
@@ -53,20 +53,24 @@ class Sandboxes:
 
     def call(self, function: Callable[[Argument], Result], argument: Argument, directory: Path) -> Result:
         """Calls a top-level function in `directory`, which this creates. Raises `RunError` if the function raises."""
-        module = Path(function.__code__.co_filename).stem
+        module, import_path = function.__module__, [ROOT]
+        if not module.startswith("e2e."):
+            # The function belongs to a script, which the sandbox imports by its file name.
+            script = Path(function.__code__.co_filename).resolve()
+            module, import_path = script.stem, [script.parent, ROOT]
         with self._lock:
             if self._is_closed:
                 raise RunError("interrupted")
             directory.mkdir(parents=True)
-            with (directory / "run.log").open("wb") as log:
+            with (directory / "run.log").open("wb") as errors:
                 process = subprocess.Popen(
-                    [*UNSHARE, sys.executable, Path(__file__).resolve(), module, function.__name__],
+                    [*UNSHARE, sys.executable, "-m", "e2e.lab.sandbox", module, function.__name__],
                     cwd=directory,
                     # Proxy settings and `ETCD_*` variables must not reach the servers.
-                    env={"PATH": os.environ["PATH"]},
+                    env={"PATH": search_path(), "PYTHONPATH": os.pathsep.join(map(str, import_path))},
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
-                    stderr=log,
+                    stderr=errors,
                     start_new_session=True,
                 )
             self._processes.append(process)
@@ -82,11 +86,15 @@ class Sandboxes:
         return cast(Result, pickle.loads(output))
 
 
-def command(*words: str | Path, stdin: str = "") -> None:
-    """Runs a program to its end, and raises `RunError` with its output if it fails."""
-    done = subprocess.run(words, input=stdin, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise RunError(f"{words[0]} failed: {' '.join(done.stderr.split())}")
+def require_sandboxes() -> None:
+    """Skips or fails the current test unless it can create sandboxes and the networks in them."""
+    require_root()
+    require("unshare", "mount", "ip", "openssl")
+
+
+def log(message: str) -> None:
+    """Writes to the sandbox's `run.log`, with the same clock as the members' logs."""
+    print(datetime.now(UTC).isoformat(timespec="milliseconds"), message, file=sys.stderr)
 
 
 def background(function: Callable[[], object]) -> None:

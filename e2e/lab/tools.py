@@ -4,9 +4,11 @@ If a program is missing, the test is skipped with a message that names the progr
 This module does not import pytest, because the benchmarks use it too.
 """
 
+import importlib
 import os
 import shutil
 from pathlib import Path
+from types import ModuleType
 from typing import NoReturn
 from unittest import SkipTest
 
@@ -32,7 +34,7 @@ def peers() -> Path:
 
 def search_path() -> str:
     """Returns the directories in which `program` searches, in the format of PATH."""
-    installed = [peers(), *sorted(TOOLS.glob("*/bin"))]
+    installed = [peers(), *sorted(TOOLS.glob("*/bin")), *sorted(TOOLS.glob("*/usr/bin"))]
     return os.pathsep.join([*map(str, installed), os.environ.get("PATH", os.defpath), "/usr/sbin", "/sbin"])
 
 
@@ -48,6 +50,14 @@ def require(*programs: str) -> None:
     """Skips or fails the current test unless all of `programs` are installed."""
     if absent := [name for name in programs if shutil.which(name, path=search_path()) is None]:
         missing(f"{', '.join(absent)} (run e2e/install)")
+
+
+def python_module(name: str) -> ModuleType:
+    """Imports a Python package that only some tests need. Importing it at the top of a test module would break the collection of all tests."""
+    try:
+        return importlib.import_module(name)
+    except ModuleNotFoundError:
+        missing(f"the Python module {name} (run e2e/install, and use the pytest that it installs)")
 
 
 def require_root() -> None:

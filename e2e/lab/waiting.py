@@ -10,6 +10,10 @@ T = TypeVar("T")
 DEFAULT_TIMEOUT_SECONDS = 300.0
 
 
+class TimedOut(AssertionError):
+    """A condition did not become true in time."""
+
+
 def eventually(
     what: str,
     condition: Callable[[], T | None],
@@ -20,7 +24,7 @@ def eventually(
 ) -> T:
     """Calls `condition` every `interval` seconds until it returns a true value, and returns that value.
 
-    An exception of a type in `tolerate` counts as a false value. After `timeout` seconds this raises an AssertionError that
+    An exception of a type in `tolerate` counts as a false value. After `timeout` seconds this raises `TimedOut`, which
     names `what`, with the last tolerated exception as its cause.
     """
     deadline = time.monotonic() + timeout
@@ -32,5 +36,5 @@ def eventually(
         except tolerate as error:
             cause = error
         if time.monotonic() >= deadline:
-            raise AssertionError(f"timed out after {timeout:g} s waiting for {what}") from cause
+            raise TimedOut(f"timed out after {timeout:g} s waiting for {what}") from cause
         time.sleep(interval)

@@ -1,28 +1,23 @@
-#!/usr/bin/env python3
 """A real kube-apiserver with all three endpoints must stay ready, and keep its watch caches current, while one member is sick for a minute.
 
-Objects of several resources are created all the time, because each resource has a cache and a watch of its own. It needs root, ip, unshare
-and openssl. The logs of a failure are kept.
+Objects of several resources are created all the time, because each resource has a cache and a watch of its own.
 """
 
-import argparse
 import contextlib
 import itertools
-import shutil
-import sys
-import tempfile
 import threading
 import time
 from functools import partial
 from pathlib import Path
 
-from apiserver import TARGET, Apiserver
-from cluster import Cluster
-from gateway import CallError, Endpoint, Json
-from load import TIMEOUT_SECONDS, repeat
-from sandbox import RunError, Sandboxes
-from situations import Environment, Step
-from trial import log, perform
+from e2e.lab.faults.apiserver import Apiserver
+from e2e.lab.faults.cluster import Cluster
+from e2e.lab.faults.environment import Environment
+from e2e.lab.faults.load import TIMEOUT_SECONDS, repeat
+from e2e.lab.gateway import CallError, Endpoint, Json
+from e2e.lab.sandbox import log
+from e2e.outages.situations import Step
+from e2e.outages.trial import perform
 
 FAULT_SECONDS = 60
 # Member 0 leads.
@@ -111,35 +106,3 @@ def run(trial: tuple[Path, Path, str]) -> tuple[str, list[str]]:
         f"the stalest cache was {observer.stale_seconds:.1f} s behind"
     )
     return summary, [text for has_failed, text in checks if has_failed] + cluster.violations()
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add = partial(parser.add_argument, type=Path, metavar="PATH")
-    add("--server", default=TARGET / "release/kelson", help="Kelson or etcd (default: target/release/kelson)")
-    add("--kube-apiserver", default=TARGET / "tools/k8s/bin/kube-apiserver", help="default: in target/tools/k8s/bin")
-    arguments = parser.parse_args()
-    store, apiserver = arguments.server.resolve(), arguments.kube_apiserver.resolve()
-    for binary in (store, apiserver):
-        if not shutil.which(binary):
-            parser.error(f"{binary} is not an executable file")
-
-    logs, failed = Path(tempfile.mkdtemp(prefix="kelson-outages-")), 0
-    with Sandboxes() as sandboxes:
-        for number, name in enumerate(FAULTS, start=1):
-            try:
-                summary, failures = sandboxes.call(run, (store, apiserver, name), logs / f"fault-{number}")
-            except RunError as error:
-                summary, failures = "no result", [str(error)]
-            print(f"{'FAILED' if failures else 'ok':6} {name}: {'; '.join([summary, *failures])}", flush=True)
-            failed += bool(failures)
-    if failed:
-        print(f"logs: {logs}")
-    else:
-        shutil.rmtree(logs)
-    print(f"{len(FAULTS) - failed} passed, {failed} failed")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """What an application on etcd's Go client sees while one member is sick, or while the whole cluster is in trouble.
 
 Two copies of the program in go_application/ run at once. One has all endpoints, or one address for all members. The other has only the last
@@ -7,37 +6,29 @@ has stopped serving, no watch may be silent for more than 6 s, no lease may be l
 --client-failover-all-watches=false, only a watch that requires a leader has that limit. While all members are in trouble, Kelson must do
 about as well as each control.
 No write may ever happen twice, and no event may be missed or repeated.
-
-It needs root, Go, ip, unshare and openssl. The logs of a failure are kept.
 """
 
-import argparse
-import http.client
 import itertools
 import json
-import os
 import shutil
 import subprocess
-import sys
-import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from balancer import balance
-from cluster import Cluster
-from gateway import Endpoint, Json
-from hosts import HUB_ADDRESS
-from load import Writer, put
-from sandbox import RunError, Sandboxes
-from situations import Environment, Step
-from suite import positive, seeds
-from trial import log, perform
+from e2e.lab.faults.balancer import balance
+from e2e.lab.faults.cluster import Cluster
+from e2e.lab.faults.environment import Environment
+from e2e.lab.faults.load import Writer, put
+from e2e.lab.faults.network import HUB_ADDRESS
+from e2e.lab.gateway import Endpoint, Json
+from e2e.lab.processes import RunError, build_go, command
+from e2e.lab.sandbox import Sandboxes, log
+from e2e.lab.tools import ROOT
+from e2e.outages.situations import Step
+from e2e.outages.trial import perform
 
-HERE = Path(__file__).resolve().parent
-TARGET = HERE.parents[1] / "target"
 FAULT_SECONDS = 30
 # The application runs for this long before the fault, and after it.
 BEFORE_SECONDS, AFTER_SECONDS = 3, 10
@@ -140,14 +131,13 @@ def scenarios() -> list[Scenario]:
 
 
 def build(client_version: str, directory: Path) -> Path:
-    """Builds the application with the newest release of a client's minor version, or with the one that its go.mod names."""
+    """Builds the application with the client that e2e/go.mod names, or with the newest release of another minor version."""
     program, source = directory / f"application-{client_version}", directory / f"source-{client_version}"
-    shutil.copytree(HERE / "go_application", source)
-    if f"client/v3 v{client_version}." not in (source / "go.mod").read_text():
-        (source / "go.mod").unlink()
-        for words in (["mod", "init", "application"], ["get", f"go.etcd.io/etcd/client/v3@v{client_version}"], ["mod", "tidy"]):
-            subprocess.run(["go", *words], cwd=source, check=True, capture_output=True)
-    subprocess.run(["go", "build", "-o", program], cwd=source, check=True)
+    if f"client/v3 v{client_version}." in (ROOT / "e2e/go.mod").read_text():
+        return build_go("outages/go_application", program)
+    shutil.copytree(ROOT / "e2e/outages/go_application", source)
+    for words in (["mod", "init", "application"], ["get", f"go.etcd.io/etcd/client/v3@v{client_version}"], ["mod", "tidy"], ["build", "-o", str(program)]):
+        command("go", "-C", source, *words)
     return program
 
 
@@ -200,11 +190,11 @@ def summarize(report: Json, stopped_serving: float, failing_seconds: float) -> E
 def run(trial: tuple[Path, Path, Scenario]) -> list[Json]:
     """Takes the server, the application and the scenario. Returns the fields of an `Experience` for each of its `copies`."""
     binary, program, scenario = trial
-    if not scenario.moves_all_watches:
-        # etcd ignores this variable, whereas it would refuse the flag.
-        os.environ["ETCD_CLIENT_FAILOVER_ALL_WATCHES"] = "false"
+    # etcd ignores this variable, whereas it would refuse the flag.
+    variables = {} if scenario.moves_all_watches else {"ETCD_CLIENT_FAILOVER_ALL_WATCHES": "false"}
     tls_port = TLS_PORT if scenario.environment.has_tls else None
-    cluster = Cluster(binary, scenario.environment, may_stall=scenario.fault.action == "stall-disk", client_tls_port=tls_port)
+    may_stall = scenario.fault.action == "stall-disk"
+    cluster = Cluster(binary, scenario.environment, may_stall=may_stall, client_tls_port=tls_port, variables=variables)
     cluster.prepare()
     headers = enable_auth(cluster.members[0].endpoint) if scenario.has_password else {}
     addresses = [host.client_address for host in cluster.hosts]
@@ -217,7 +207,7 @@ def run(trial: tuple[Path, Path, Scenario]) -> list[Json]:
         start_application(program, scenario, addresses[-1:], "second"),
     ]
     # A member whose disk hangs serves from memory for a while. Writes through the gateway, which are never turned away, show for how long.
-    gateway = Endpoint(partial(http.client.HTTPConnection, addresses[scenario.sick or 0], 2379), headers)
+    gateway = Endpoint.at(f"http://{addresses[scenario.sick or 0]}:2379", headers=headers)
     probe = Writer("probe/", partial(put, gateway))
     cluster.slow_down_disks()
     time.sleep(BEFORE_SECONDS)
@@ -265,63 +255,12 @@ def failures(scenario: Scenario, kelson: Experience, controls: list[Experience])
     return [text for has_failed, text in checks if has_failed]
 
 
-def judge(number: int, servers: list[Path], program: Path, sandboxes: Sandboxes, logs: Path) -> bool:
-    """Plays a scenario on Kelson, which is the first of `servers`, and on the controls. Prints the result, and returns whether it passed."""
-    scenario, lines, found = scenarios()[number - 1], [], []
-    try:
-        results = [
-            sandboxes.call(run, (server, program, scenario), logs / f"scenario-{number}" / f"{place}-{server.name}")
-            for place, server in enumerate(servers)
-        ]
-        for place, endpoints in enumerate(scenario.copies):
-            seen = [Experience(**result[place]) for result in results]
-            lines += [f"    {endpoints}, {server.name}: {experience}" for server, experience in zip(servers, seen, strict=True)]
-            found += [f"with {endpoints}, {failure}" for failure in failures(scenario, seen[0], seen[1:])]
-    except RunError as error:
-        found.append(str(error))
-    print("\n".join([f"{'FAILED' if found else 'ok':6} {number:2} {'; '.join([scenario.name, *found])}", *lines]), flush=True)
-    return not found
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add, numbers = parser.add_argument, range(1, len(scenarios()) + 1)
-    add("--scenarios", type=seeds, default=list(numbers), metavar="A..B,C", help="both ends count (default: all)")
-    add("--jobs", type=positive, default=3, metavar="N", help="scenarios at a time (default: 3)")
-    add("--kelson", type=Path, default=TARGET / "release/kelson", metavar="PATH", help="default: target/release/kelson")
-    add("--control", type=Path, action="append", default=[], metavar="PATH", help="etcd or another release; may be repeated")
-    add("--keep", action="store_true", help="also keep the logs of a run that passes")
-    add("--list", action="store_true", help="print the scenarios, and run nothing")
-    arguments = parser.parse_args()
-    if not set(arguments.scenarios) <= set(numbers):
-        parser.error(f"there are {len(numbers)} scenarios")
-    chosen = {number: scenarios()[number - 1] for number in arguments.scenarios}
-    if arguments.list:
-        print("\n".join(f"{number:2} {scenario.name}" for number, scenario in chosen.items()))
-        return 0
-    servers = [server.resolve() for server in (arguments.kelson, *arguments.control)]
-    for server in servers:
-        if not shutil.which(server):
-            parser.error(f"{server} is not an executable file")
-
-    logs = Path(tempfile.mkdtemp(prefix="kelson-application-"))
-    programs = {version: build(version, logs) for version in {scenario.client_version for scenario in chosen.values()}}
-    try:
-        # The sandboxes end first, so that the pool has nothing to wait for after Ctrl-C.
-        with ThreadPoolExecutor(arguments.jobs) as pool, Sandboxes() as sandboxes:
-            passed = list(pool.map(lambda number: judge(number, servers, programs[chosen[number].client_version], sandboxes, logs), chosen))
-    except KeyboardInterrupt:
-        return 130
-    if all(passed) and not arguments.keep:
-        shutil.rmtree(logs)
-    else:
-        print(f"logs: {logs}")
-    print(f"{sum(passed)} passed, {passed.count(False)} failed")
-    return 0 if all(passed) else 1
-
-
-if __name__ == "__main__":
-    # The sandbox imports this file by its name, and must find the scenario's class under that name.
-    import application
-
-    sys.exit(application.main())
+def judge(scenario: Scenario, servers: list[Path], program: Path, sandboxes: Sandboxes, logs: Path) -> tuple[list[str], list[str]]:
+    """Plays a scenario on Kelson, which is the first of `servers`, and on the controls. Returns the measurements and Kelson's failures."""
+    results = [sandboxes.call(run, (server, program, scenario), logs / f"{place}-{server.name}") for place, server in enumerate(servers)]
+    lines, found = [], []
+    for place, endpoints in enumerate(scenario.copies):
+        seen = [Experience(**result[place]) for result in results]
+        lines += [f"{endpoints}, {server.name}: {experience}" for server, experience in zip(servers, seen, strict=True)]
+        found += [f"with {endpoints}, {failure}" for failure in failures(scenario, seen[0], seen[1:])]
+    return lines, found

@@ -5,8 +5,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from cluster import Cluster
-from situations import Situation, Step
+from e2e.lab.faults.cluster import Cluster
+from e2e.outages.situations import Situation, Step
 
 TIMEOUT_SECONDS = 2
 # The check that must name a link which hinders entries, by the action that causes it.
@@ -24,7 +24,7 @@ def at_fault(cluster: Cluster, step: Step | None) -> tuple[set[int], set[int]]:
         may |= everyone
     # A median takes five fsyncs, which a step may not last.
     (may if step else must).update(cluster.environment.slow)
-    if cluster.certificates and time.time() > cluster.certificates.expiry:
+    if time.time() > cluster.certificate_expiry:
         must |= everyone
     if step and cluster.router.cut:
         down = {number for number in everyone if not cluster.members[number].should_run}

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """What programs on client libraries other than etcd's Go client see during a fault, on Kelson and on etcd.
 
 All programs run at once, against one cluster for each fault and server. Each client, named LIBRARY:ROUTE:KEEPALIVES, is compared with itself
@@ -8,19 +7,13 @@ if a client does worse in the same way in each try:
 * more failed requests than on etcd, plus 10%, plus the requests of 2 s;
 * a watch that is silent for over 3 s longer; or
 * more doubled writes, ended watches or lost leases.
-
-It needs root, ip, unshare, openssl, protoc, pip, npm, a JDK, Maven and cargo. The logs of a failure are kept.
 """
 
-import argparse
 import base64
 import bisect
 import contextlib
 import itertools
-import shutil
 import signal
-import sys
-import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -28,10 +21,14 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from cluster import STARTUP_SECONDS, Cluster
-from gateway import CallError, Json, retry
-from library_builds import LIBRARIES, ROOT, Command
-from library_clients import (
+from e2e.lab.faults.cluster import STARTUP_SECONDS, Cluster
+from e2e.lab.faults.environment import Environment
+from e2e.lab.gateway import CallError, Json, retry
+from e2e.lab.processes import RunError
+from e2e.lab.sandbox import Sandboxes, background, log
+from e2e.lab.waiting import TimedOut, eventually
+from e2e.outages.library_builds import Command
+from e2e.outages.library_clients import (
     REQUESTS_PER_SECOND,
     SICK,
     TLS_PORT,
@@ -39,10 +36,8 @@ from library_clients import (
     Client,
     start_program,
 )
-from sandbox import RunError, Sandboxes, background
-from situations import Environment, Step
-from suite import positive
-from trial import log, perform
+from e2e.outages.situations import Step
+from e2e.outages.trial import perform
 
 EVERYONE = (0, 1, 2)
 PROGRAM_STARTUP_SECONDS = 90
@@ -136,16 +131,16 @@ def read_versions(cluster: Cluster) -> dict[str, int]:
 
 def await_work(cluster: Cluster, clients: list[Client]) -> None:
     """Returns once all clients have worked without a failure for `BEFORE_SECONDS`. Raises `RunError` if one does not, or its keys are missing."""
-    deadline = time.monotonic() + PROGRAM_STARTUP_SECONDS
 
     def is_steady(client: Client) -> bool:
         start = time.monotonic() - BEFORE_SECONDS
         return client.has_worked_since(start) and client.reports["renewed"][0] < start and not client.times("failed", start)
 
-    while idle := [client.name for client in clients if not is_steady(client)]:
-        if time.monotonic() > deadline:
-            raise RunError(f"no steady work before the fault: {', '.join(idle)}")
-        time.sleep(TICK_SECONDS)
+    try:
+        eventually("steady work", lambda: all(map(is_steady, clients)), PROGRAM_STARTUP_SECONDS, interval=TICK_SECONDS)
+    except TimedOut:
+        idle = ", ".join(client.name for client in clients if not is_steady(client))
+        raise RunError(f"no steady work before the fault: {idle}") from None
     keys = read_versions(cluster)
     for client in clients:
         if f"leases/{client.name}" not in keys or not any(key.startswith(f"puts/{client.name}/") for key in keys):
@@ -206,17 +201,18 @@ def failures(kelson: Experience, etcd: Experience) -> list[str]:
     return [text for has_failed, text in checks if has_failed]
 
 
-def compare(fault: str, servers: dict[str, Path], programs: dict[str, Command], sandboxes: Sandboxes, logs: Path) -> set[tuple[str, str]]:
-    """Plays a fault on both servers at once, and prints the counts. Returns pairs of a client and a way in which it did worse on Kelson."""
+def compare(
+    fault: str, servers: dict[str, Path], programs: dict[str, Command], sandboxes: Sandboxes, show: Callable[[str], None], logs: Path
+) -> set[tuple[str, str]]:
+    """Plays a fault on both servers at once, and shows the counts. Returns pairs of a client and a way in which it did worse on Kelson."""
     pool = ThreadPoolExecutor()
     results = pool.map(lambda name: sandboxes.call(run, (servers[name], programs, fault), logs / name), ("kelson", "etcd"))
     # Waiting for the threads here would delay Ctrl-C.
     pool.shutdown(wait=False)
     kelson, etcd = ({client: Experience(**fields) for client, fields in result.items()} for result in results)
     found = {client: failures(kelson[client], etcd[client]) for client in kelson}
-    print(f"{logs.name:26} Kelson:{Experience.HEADING}   etcd:{Experience.HEADING}")
-    for client, texts in found.items():
-        print(f"  {client:32}{kelson[client]}        {etcd[client]}  {'; '.join(texts)}".rstrip(), flush=True)
+    rows = [f"  {client:32}{kelson[client]}        {etcd[client]}  {'; '.join(texts)}".rstrip() for client, texts in found.items()]
+    show("\n".join([f"{logs.name:26} Kelson:{Experience.HEADING}   etcd:{Experience.HEADING}", *rows]))
     return {(client, text) for client, texts in found.items() for text in texts}
 
 
@@ -233,41 +229,3 @@ def judge(play: Callable[[Path], set[tuple[str, str]]], logs: list[Path]) -> lis
         if doubled or not found:
             break
     return [f"{client}: {text}" for client, text in sorted(found)]
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add = parser.add_argument
-    add("--faults", nargs="+", choices=FAULTS, default=FAULTS, metavar="NAME", help="%(choices)s (default: all)")
-    add("--libraries", nargs="+", choices=LIBRARIES, default=LIBRARIES, metavar="NAME", help="%(choices)s (default: all)")
-    add("--tries", type=positive, default=3, metavar="N", help="the most tries of a fault (default: 3)")
-    add("--kelson", type=Path, default=ROOT / "target/release/kelson", metavar="PATH", help="default: target/release/kelson")
-    add("--etcd", type=Path, default=ROOT / "target/peers/etcd", metavar="PATH", help="default: target/peers/etcd")
-    add("--keep", action="store_true", help="also keep the logs of a run that passes")
-    arguments = parser.parse_args()
-    servers = {"kelson": arguments.kelson.resolve(), "etcd": arguments.etcd.resolve()}
-    for server in servers.values():
-        if not shutil.which(server):
-            parser.error(f"{server} is not an executable file")
-
-    programs = {library: LIBRARIES[library].build() for library in arguments.libraries}
-    logs, passed = Path(tempfile.mkdtemp(prefix="kelson-libraries-")), []
-    try:
-        for fault in dict.fromkeys(arguments.faults):
-            with Sandboxes() as sandboxes:
-                directories = [logs / f"{fault}-{number + 1}" for number in range(arguments.tries)]
-                found = judge(partial(compare, fault, servers, programs, sandboxes), directories)
-            print("\n    ".join([f"{'FAILED' if found else 'ok':6} {fault}", *found]), flush=True)
-            passed.append(not found)
-    except KeyboardInterrupt:
-        return 130
-    if all(passed) and not arguments.keep:
-        shutil.rmtree(logs)
-    else:
-        print(f"logs: {logs}")
-    print(f"{sum(passed)} passed, {passed.count(False)} failed")
-    return 0 if all(passed) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,5 +1,6 @@
 """Installs the pinned client libraries below target/libraries, and builds the programs in library_programs/. A compiler's warning fails the build."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -8,7 +9,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from e2e.lab.tools import ROOT, require, search_path
+
 SOURCES = Path(__file__).resolve().parent / "library_programs"
 BUILDS = ROOT / "target/libraries"
 
@@ -25,7 +27,8 @@ class Library:
 
 
 def _run(*words: str | Path) -> None:
-    subprocess.run(words, cwd=ROOT, check=True)
+    require(str(words[0]))
+    subprocess.run(words, cwd=ROOT, env={**os.environ, "PATH": search_path()}, check=True)
 
 
 def _install(pins: Path, directory: Path, command: Command, inputs: tuple[Path, ...] = ()) -> None:

@@ -22,11 +22,11 @@ from enum import StrEnum
 from functools import partial
 from pathlib import Path
 
-from balancer import relay
-from hosts import HUB_ADDRESS
-from library_builds import LIBRARIES, Command
-from sandbox import RunError, background
-from trial import log
+from e2e.lab.faults.balancer import relay
+from e2e.lab.faults.network import HUB_ADDRESS
+from e2e.lab.processes import RunError
+from e2e.lab.sandbox import background, log
+from e2e.outages.library_builds import LIBRARIES, Command
 
 REQUESTS_PER_SECOND = 2
 TLS_PORT = 2479

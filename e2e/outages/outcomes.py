@@ -5,7 +5,8 @@ import threading
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from situations import ABANDONED_TTL_SECONDS, Situation
+from e2e.lab.faults.load import ABANDONED_TTL_SECONDS
+from e2e.outages.situations import Situation
 
 GAP_FACTOR, GAP_SLACK_SECONDS = 1.5, 1.0
 SUM_FACTOR, SUM_SLACK_SECONDS = 1.25, 3.0

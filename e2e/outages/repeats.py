@@ -6,7 +6,8 @@ A member that remembers one fault may mistake the next for something else, which
 import itertools
 import random
 
-from situations import LEADER, REPEATED, Action, Environment, Event, Situation, Step
+from e2e.lab.faults.environment import Environment
+from e2e.outages.situations import LEADER, REPEATED, Action, Event, Situation, Step
 
 FIRST_SEED = 69
 REPETITIONS, FAULT_SECONDS, BETWEEN_SECONDS = 5, 5, 6

@@ -4,8 +4,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from statistics import median
 
-from outcomes import Outcome
-from situations import Situation
+from e2e.outages.outcomes import Outcome
+from e2e.outages.situations import Situation
 
 
 @dataclass

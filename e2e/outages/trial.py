@@ -1,19 +1,15 @@
 """Takes one server through one situation, inside a sandbox, and measures the outcome."""
 
 import signal
-import sys
 import time
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import assert_never
 
-import doctor
-from certificates import DAY_SECONDS
-from cluster import Cluster
-from gateway import CallError, retry
-from load import (
+from e2e.lab.certificates import DAY_SECONDS
+from e2e.lab.faults.cluster import Cluster
+from e2e.lab.faults.load import (
     LEASE_KEY,
     PREFIX,
     AbandonedLease,
@@ -25,9 +21,12 @@ from load import (
     read_keys,
     sum_of_gaps,
 )
-from outcomes import Outcome
-from sandbox import RunError, background
-from situations import LEADER, Situation, Step
+from e2e.lab.gateway import CallError, retry
+from e2e.lab.processes import RunError
+from e2e.lab.sandbox import background, log
+from e2e.outages import doctor
+from e2e.outages.outcomes import Outcome
+from e2e.outages.situations import LEADER, Situation, Step
 
 # The measurement lasts from this long before the first step until at least this long after the last.
 BEFORE_SECONDS, AFTER_SECONDS = 3, 10
@@ -53,11 +52,6 @@ class Trial:
 
     def misdiagnoses(self, cluster: Cluster, step: Step | None) -> list[str]:
         return doctor.misdiagnoses(self.binary, cluster, self.situation, step) if self.has_doctor else []
-
-
-def log(message: str) -> None:
-    """Writes to `run.log`, with the clock of the members' logs."""
-    print(datetime.now(UTC).isoformat(timespec="milliseconds"), message, file=sys.stderr)
 
 
 def perform(step: Step, cluster: Cluster) -> None:
@@ -105,8 +99,8 @@ def perform(step: Step, cluster: Cluster) -> None:
         case "dns-times-out":
             cluster.name_server.state = "silent"
         case "await-expiry":
-            assert cluster.certificates
-            time.sleep(max(0, cluster.certificates.expiry - time.time()))
+            assert cluster.environment.has_tls
+            time.sleep(max(0, cluster.certificate_expiry - time.time()))
         case _:
             assert_never(step.action)
 
@@ -198,7 +192,7 @@ def run(trial: Trial) -> Outcome:
 def measure(trial: Trial, cluster: Cluster) -> Outcome:
     situation, steps = trial.situation, trial.situation.event.steps
     cluster.prepare()
-    if cluster.certificates and time.time() > cluster.certificates.expiry:
+    if time.time() > cluster.certificate_expiry:
         raise RunError("the certificates expired before the cluster was prepared")
     hold_lease([cluster.members[number].endpoint for number in situation.observers])
     writers = {

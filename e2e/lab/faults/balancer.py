@@ -5,8 +5,8 @@ import socket
 from collections.abc import Iterator
 from functools import partial
 
-from hosts import HUB_ADDRESS
-from sandbox import background
+from e2e.lab.faults.network import HUB_ADDRESS
+from e2e.lab.sandbox import background
 
 CHUNK_BYTES = 65536
 

@@ -4,82 +4,30 @@ It works in the current directory of a sandbox. Except in a benchmark, data dire
 """
 
 import contextlib
-import http.client
-import os
+import math
 import signal
 import subprocess
 import time
 from functools import partial
 from pathlib import Path
 
-from certificates import DAY_SECONDS, Certificates
-from disks import SlowDisk
-from gateway import CallError, Endpoint, Json, retry
-from hosts import Host, bridge
-from names import NameServer
-from router import Router
-from sandbox import command
-from situations import Environment
+from e2e.lab.certificates import DAY_SECONDS, Authority
+from e2e.lab.faults.disks import SlowDisk
+from e2e.lab.faults.environment import Environment
+from e2e.lab.faults.names import NameServer
+from e2e.lab.faults.network import HUB_ADDRESS, Host, bridge
+from e2e.lab.faults.router import Router
+from e2e.lab.gateway import CallError, retry
+from e2e.lab.members import Identity, Member
+from e2e.lab.processes import command
 
 STARTUP_SECONDS = 30
-# How long a member has to exit after SIGTERM, before a restart kills it as a service manager would.
-GRACE_SECONDS = 15
 LONG_LOG_ENTRIES = 2000
 THIRD_SITE_ROUND_TRIP_SECONDS = 0.08
+CLIENT_TLS_FLAGS = ("--cert-file=pki/peer.crt", "--key-file=pki/peer.key")
+PEER_TLS_FLAGS = ("--peer-cert-file=pki/peer.crt", "--peer-key-file=pki/peer.key", "--peer-trusted-ca-file=pki/ca.crt", "--peer-client-cert-auth")
 # What Kelson logs about a peer that has lost data, and what etcd logs when it has lost its own.
 ACCUSATIONS = ("log of a remote peer went back", "empty or outdated data directory", "corrupted, truncated, or lost")
-
-
-class Member:
-    def __init__(self, name: str, host: Host, arguments: list[str]) -> None:
-        self.name = name
-        self.is_paused = False
-        self.endpoint = Endpoint(partial(http.client.HTTPConnection, host.client_address, 2379))
-        self.log = Path(f"{name}.log")
-        self._host, self._arguments = host, arguments
-        self._unasked_exits: list[int] = []
-        self._launch()
-
-    def _launch(self) -> None:
-        with self.log.open("ab") as log:
-            self._process = self._host.call(lambda: subprocess.Popen(self._arguments, stdout=log, stderr=log))
-        self.should_run = True
-
-    def stop(self, number: signal.Signals) -> None:
-        """Sends SIGKILL or SIGTERM, and does not wait."""
-        self._unasked_exits = self.unasked_exits()
-        self.should_run = False
-        self._process.send_signal(number)
-
-    def start(self) -> None:
-        """Starts a stopped member on its own data."""
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            self._process.wait(GRACE_SECONDS)
-        self._process.kill()
-        self._process.wait()
-        self._launch()
-
-    def set_paused(self, is_paused: bool) -> None:
-        self.is_paused = is_paused
-        self._process.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
-
-    def unasked_exits(self) -> list[int]:
-        """Returns the status of each exit that no signal asked for."""
-        status = self._process.poll()
-        return self._unasked_exits + ([status] if self.should_run and status is not None else [])
-
-    def cpu_seconds(self) -> float:
-        """Returns the user and system time of the running process."""
-        # proc_pid_stat(5): utime and stime are fields 14 and 15, and the name in parentheses is field 2.
-        fields = Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-    def await_reads(self, seconds: float) -> None:
-        """Returns once the member serves a linearizable read. Raises `CallError` after `seconds`."""
-        retry(partial(self.endpoint.call, "/v3/kv/range", {"key": "AA=="}, 2), seconds)
-
-    def status(self) -> Json:
-        return self.endpoint.call("/v3/maintenance/status", {}, 2)
 
 
 class Cluster:
@@ -95,11 +43,12 @@ class Cluster:
         client_tls_port: int | None = None,
         is_benchmark: bool = False,
         flags: tuple[str, ...] = (),
+        variables: dict[str, str] | None = None,
     ) -> None:
         """With `client_tls_port`, each member also serves clients there, with the certificate that the peers use.
 
         In a benchmark, the members write to the machine's disk, and the kernel carries their packets instead of the router.
-        Every member gets `flags` in addition to its own.
+        Every member gets `flags` and `variables` in addition to its own.
         """
         self.client_tls_port = client_tls_port
         self.environment = environment
@@ -115,39 +64,46 @@ class Cluster:
         self.disks = [SlowDisk(self.hosts[number]) for number in environment.slow]
         # By member, if steps may stall the disks.
         self.stallable_disks = [SlowDisk(host) for host in self.hosts] if may_stall else []
-        self.certificates = Certificates(self.hosts, certificate_seconds) if environment.has_tls else None
+        self._authority = Authority(Path("pki")) if environment.has_tls else None
+        # In Unix time. Without TLS, nothing expires.
+        self.certificate_expiry = math.inf
+        self._issue_certificate(certificate_seconds)
+        identities = [self._identity(number) for number in range(environment.size)]
         self.members = [
-            Member(f"m{number}", host, [str(binary), *self._flags(number), *flags]) for number, host in enumerate(self.hosts)
+            Member(binary, identities[number], identities, *self._flags(number), *flags, host=host, variables=variables)
+            for number, host in enumerate(self.hosts)
         ]
         self._ids: list[str] = []
 
-    def _flags(self, number: int) -> list[str]:
-        scheme = "https" if self.certificates else "http"
-        urls = [f"{scheme}://{host.name if self.environment.has_names else host.peer_address}:2380" for host in self.hosts]
-        host = self.hosts[number]
-        client_urls, client_tls = f"http://{host.client_address}:2379", []
-        if self.client_tls_port:
-            client_urls += f",https://{host.client_address}:{self.client_tls_port}"
-            client_tls = ["--cert-file=pki/peer.crt", "--key-file=pki/peer.key"]
-        return [
-            f"--name=m{number}",
-            f"--data-dir=data/m{number}",
-            f"--listen-client-urls={client_urls}",
-            *client_tls,
-            *self._role(number),
-            f"--listen-peer-urls={scheme}://{host.peer_address}:2380",
-            f"--initial-advertise-peer-urls={urls[number]}",
-            "--initial-cluster=" + ",".join(f"m{peer}={url}" for peer, url in enumerate(urls)),
-            *(Certificates.FLAGS if self.certificates else ()),
-        ]
+    def _issue_certificate(self, lifetime_seconds: int) -> None:
+        """Replaces the certificate that all members share. Both servers reload it when they need it."""
+        if self._authority:
+            names = [name for host in self.hosts for name in (host.name, host.peer_address, host.client_address)]
+            # A balancer listens on the hub's address.
+            self.certificate_expiry = self._authority.issue("peer", [*names, HUB_ADDRESS], lifetime_seconds)
 
-    def _role(self, number: int) -> list[str]:
-        """Returns the flags that say whether clients find the member, and whether it should lead. etcd has only the first kind."""
-        advertised = f"--advertise-client-urls=http://{self.hosts[number].client_address}:2379"
-        if not (self.environment.has_sites and self.is_kelson):
-            return [advertised]
-        first, _, third = self.environment.sites.values()
-        return ["--witness"] if number in third else [advertised, f"--leader-priority={2 if number in first else 1}"]
+    def _is_witness(self, number: int) -> bool:
+        """etcd has no witnesses, so its member at the third site is an ordinary voter."""
+        return self.environment.has_sites and self.is_kelson and number in self.environment.sites["the third site"]
+
+    def _identity(self, number: int) -> Identity:
+        host, scheme = self.hosts[number], "https" if self.environment.has_tls else "http"
+        return Identity(
+            f"m{number}",
+            client_url=f"http://{host.client_address}:2379",
+            peer_url=f"{scheme}://{host.name if self.environment.has_names else host.peer_address}:2380",
+            other_client_urls=(f"https://{host.client_address}:{self.client_tls_port}",) if self.client_tls_port else (),
+            listen_peer_url=f"{scheme}://{host.peer_address}:2380",
+            is_advertised=not self._is_witness(number),
+        )
+
+    def _flags(self, number: int) -> list[str]:
+        flags = [*(CLIENT_TLS_FLAGS if self.client_tls_port else ()), *(PEER_TLS_FLAGS if self.environment.has_tls else ())]
+        if self._is_witness(number):
+            flags.append("--witness")
+        elif self.environment.has_sites and self.is_kelson:
+            flags.append(f"--leader-priority={2 if number in self.environment.sites['the first site'] else 1}")
+        return flags
 
     def prepare(self) -> None:
         """Waits for the members, makes member 0 the leader, and brings about the environment except its slow disks."""
@@ -183,8 +139,7 @@ class Cluster:
         self.name_server.state = "answering"
         for disk in self.disks:
             disk.delay_seconds = 0
-        if self.certificates:
-            self.certificates.issue(DAY_SECONDS)
+        self._issue_certificate(DAY_SECONDS)
 
     def cpu_seconds(self) -> float:
         """Returns the CPU time of all running members."""
@@ -209,11 +164,19 @@ class Cluster:
                         claims.append((int(status["raftTerm"]), number))
         return max(claims) if claims else (0, None)
 
-    def move_leader(self, target: int) -> None:
-        """Asks once. Raises `CallError` if there is no leader, or it does not report success."""
+    def await_leader(self, seconds: float) -> int:
+        """Returns the leader. Raises `CallError` if there is none for `seconds`."""
+        return retry(self._required_leader, seconds)
+
+    def _required_leader(self) -> int:
         leader = self.leader()
         if leader is None:
             raise CallError("there is no leader")
+        return leader
+
+    def move_leader(self, target: int) -> None:
+        """Asks once. Raises `CallError` if there is no leader, or it does not report success."""
+        leader = self._required_leader()
         if leader != target:
             self.members[leader].endpoint.call("/v3/maintenance/transfer-leadership", {"targetID": self._ids[target]}, 8)
 

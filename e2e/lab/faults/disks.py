@@ -10,8 +10,8 @@ import fcntl
 import struct
 import threading
 
-from hosts import Host
-from sandbox import background
+from e2e.lab.faults.network import Host
+from e2e.lab.sandbox import background
 
 # From <asm/unistd_64.h>, <linux/filter.h> and <linux/seccomp.h>.
 SYS_FSYNC, SYS_FDATASYNC, SYS_SECCOMP = 74, 75, 317

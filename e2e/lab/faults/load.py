@@ -10,10 +10,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from gateway import CallError, Endpoint
-from sandbox import background
-from situations import ABANDONED_TTL_SECONDS, LEASE_TTL_SECONDS
+from e2e.lab.gateway import CallError, Endpoint
+from e2e.lab.sandbox import background
 
+LEASE_TTL_SECONDS = 5
+# The TTL of the lease that nobody renews. It is longer than the period of a repeated fault, so repeated elections keep it alive.
+ABANDONED_TTL_SECONDS = 15
 # The shortest gap that can be measured.
 WRITE_INTERVAL_SECONDS = 0.2
 RENEWAL_INTERVAL_SECONDS = 1

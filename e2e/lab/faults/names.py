@@ -5,8 +5,9 @@ import struct
 from pathlib import Path
 from typing import Literal
 
-from hosts import HUB_ADDRESS, Host
-from sandbox import background, command
+from e2e.lab.faults.network import HUB_ADDRESS, Host
+from e2e.lab.processes import command
+from e2e.lab.sandbox import background
 
 # RFC 1035, sections 3.2.2 and 4.1.
 HEADER_BYTES = 12

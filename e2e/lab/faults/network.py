@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TypeVar
 
-from sandbox import command
+from e2e.lab.processes import command
 
 Result = TypeVar("Result")
 

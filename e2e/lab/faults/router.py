@@ -11,8 +11,8 @@ import select
 import socket
 import time
 
-from hosts import Host
-from sandbox import background
+from e2e.lab.faults.network import Host
+from e2e.lab.sandbox import background
 
 TCP_SYN, TCP_ACK = 0x02, 0x10
 # The largest packet that a member with a wrong MTU gets through.
