@@ -28,7 +28,9 @@ class Library:
 
 def _run(*words: str | Path) -> None:
     require(str(words[0]))
-    subprocess.run(words, cwd=ROOT, env={**os.environ, "PATH": search_path()}, check=True)
+    # The caller's PATH comes first, because target/tools may contain another Rust toolchain.
+    path = os.pathsep.join([os.environ["PATH"], search_path()])
+    subprocess.run(words, cwd=ROOT, env={**os.environ, "PATH": path}, check=True)
 
 
 def _install(pins: Path, directory: Path, command: Command, inputs: tuple[Path, ...] = ()) -> None:
