@@ -24,6 +24,7 @@ jobs:
           - no-debug
           - macos
           - embed
+          - crates
           - counts
           - waits
           - production
@@ -50,6 +51,7 @@ jobs:
           - etcd-tests
           - process
           - outages
+          - apiserver
           - libraries
           - power-cut
           - mutants

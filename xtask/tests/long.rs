@@ -1,35 +1,44 @@
-//! `cargo xtask long --list` is where a reader finds every suite that CI does not run.
+//! `cargo xtask long --list` is where a reader finds every suite that CI does not run. `e2e/test_runners.py`
+//! checks that the steps select every long end-to-end test.
 
+use std::path::Path;
 use std::process::Command;
 
-#[test]
-fn the_list_names_every_suite_that_is_a_program_of_its_own() {
+fn list() -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["long", "--list"])
         .output()
         .expect("xtask starts");
     assert!(output.status.success(), "{output:?}");
-    let list = String::from_utf8_lossy(&output.stdout);
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn the_list_names_every_suite_that_is_a_program_of_its_own() {
+    let list = list();
     for suite in [
         ".ci/check-macos",
         ".ci/check-release-code",
         "examples/embed/Cargo.toml",
-        "e2e/outages/suite.py",
-        "e2e/clients/python_clients.py",
-        "e2e/guest/procedures.py",
-        "e2e/helm/procedures.py",
-        "e2e/kubernetes/first-light.sh",
-        "e2e/kubernetes/informers.sh",
-        "e2e/kubernetes/inspect.sh",
-        "e2e/kubernetes/kubeadm.sh",
-        "e2e/kubernetes/namesakes.sh",
-        "e2e/kubernetes/put-back.sh",
-        "e2e/kubernetes/quotas.sh",
-        "e2e/kubernetes/undo.sh",
-        "e2e/monitoring/dashboard.py",
-        "e2e/monitoring/mixin.sh",
+        "e2e/install",
     ] {
         assert!(list.contains(suite), "{suite} is not in:\n{list}");
-        assert!(std::path::Path::new("..").join(suite).exists(), "{suite}");
+        assert!(Path::new("..").join(suite).exists(), "{suite}");
+    }
+}
+
+#[test]
+fn every_run_of_pytest_selects_long_tests_that_exist() {
+    let list = list();
+    let runs: Vec<_> = list.lines().filter(|line| line.contains("/pytest ")).collect();
+    assert!(!runs.is_empty(), "{list}");
+    for run in runs {
+        assert!(run.contains(" -m long "), "{run}");
+        let selections: Vec<_> = run.split(' ').filter(|word| word.starts_with("e2e/")).collect();
+        assert!(!selections.is_empty(), "{run}");
+        for selection in selections {
+            let path = selection.split_once("::").map_or(selection, |(file, _)| file);
+            assert!(Path::new("..").join(path).exists(), "{selection}");
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! with a single thread. A step that fails does not stop the later ones.
 
 mod runner;
+mod scenarios;
 mod steps;
 mod suite;
 

@@ -6,8 +6,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use kelson_jepsen::cargo;
 
+use super::scenarios::Scenarios;
 use super::steps::Action;
-use super::suite::Tool;
 
 /// Builds the commands of the steps. They all run in the root of the workspace.
 pub(super) struct Runner {
@@ -35,23 +35,17 @@ impl Runner {
         let mut commands = match action {
             Action::Test { targets, settings } => vec![self.test_with_fresh_seeds(targets, settings)],
             Action::Simulation => vec![self.simulation()],
-            Action::Upgrade => self.upgrade(),
-            Action::Reference => self.reference(),
+            Action::Upgrade(scenarios) => self.upgrade(scenarios),
+            Action::Reference(scenarios) => self.reference(scenarios),
             Action::OldEtcd => self.old_etcd(),
-            Action::Kubernetes => self.kubernetes(),
-            Action::Outages => self.outages(),
             Action::Mutants => vec![self.xtask(&["mutants"])],
             Action::PowerCut => self.power_cut(),
             Action::Semver => vec![self.semver()],
             Action::Bench(arguments) => self.bench(arguments),
             Action::Waits => self.waits(),
-            Action::Suite(suite) => {
-                let build = suite.tools.contains(&Tool::Kelson).then(build_server);
-                build
-                    .into_iter()
-                    .chain(suite.commands(&self.root, &self.xtask.with_file_name("kelson")))
-                    .collect()
-            }
+            Action::Suite(suite) => suite.commands(&self.root),
+            Action::Scenarios(scenarios) => self.scenarios(scenarios),
+            Action::Guest(scenarios) => self.guest(scenarios),
             Action::EtcdTests => vec![self.xtask(&["etcd-tests"])],
             Action::Fuzz => {
                 let seconds = std::env::var("KELSON_FUZZ_SECONDS");
@@ -64,11 +58,14 @@ impl Runner {
         commands
     }
 
-    /// Returns the commands that upgrade from the newest release, by hand and with `kelson cluster`. Then
-    /// they build release 0.2.0 and run the tests that need it.
-    fn upgrade(&self) -> Vec<Command> {
-        let mut rolling = self.xtask(&["upgrade", "--from", &self.release, "--binary"]);
-        rolling.arg(self.xtask.with_file_name("kelson"));
+    /// Returns the commands that upgrade from the newest release, by hand and in the end-to-end `scenarios`.
+    /// Then they upgrade from the first release, build release 0.2.0 and run the tests that need it.
+    fn upgrade(&self, scenarios: &Scenarios) -> Vec<Command> {
+        let [rolling, from_first] = [self.release.as_str(), "0.1.0"].map(|release| {
+            let mut upgrade = self.xtask(&["upgrade", "--from", release, "--binary"]);
+            upgrade.arg(self.kelson());
+            upgrade
+        });
         let old = self.root.join("target/upgrade/kelson-0.2.0");
         let mut build_old = self.xtask(&["upgrade", "--from", "0.2.0", "--copy-to"]);
         build_old.arg(&old);
@@ -80,26 +77,25 @@ impl Runner {
         let released = self.root.join("target/upgrade/kelson-released");
         let mut copy_released = self.xtask(&["upgrade", "--from", &self.release, "--copy-to"]);
         copy_released.arg(&released);
-        let mut stories = Command::new("python3");
-        stories.args(["e2e/cluster/cluster.py", "--long"]);
-        stories.env("KELSON", self.xtask.with_file_name("kelson"));
-        stories.env("KELSON_RELEASED", released);
-        vec![build_server(), rolling, copy_released, stories, build_old, tests]
+        let mut pytest = scenarios.run(&self.kelson());
+        pytest.env("KELSON_RELEASED", released);
+        vec![
+            build_server(),
+            rolling,
+            copy_released,
+            scenarios.install(),
+            pytest,
+            from_first,
+            build_old,
+            tests,
+        ]
     }
 
     /// Returns the commands that build the reference etcd, and run on it the tests that it must pass too.
-    fn reference(&self) -> Vec<Command> {
-        let etcd = self.root.join("target/peers/etcd");
-        let mut fetch = Command::new("bash");
-        fetch.args([".ci/fetch-etcd", "reference"]);
+    fn reference(&self, scenarios: &Scenarios) -> Vec<Command> {
         let mut api = cargo_test(&["--test", "integration", "--", "api::", "kubernetes::"], &[]);
-        api.env("KELSON_API_TARGET_BIN", &etcd);
-        let mut innocent = Command::new("go");
-        innocent.args(["test", "-C", "e2e/clients/go", "-count=1"]);
-        innocent
-            .args(["-run", "Innocent", "./..."])
-            .env("KELSON_BIN", &etcd);
-        vec![fetch, api, innocent]
+        api.env("KELSON_API_TARGET_BIN", self.root.join("target/peers/etcd"));
+        vec![scenarios.install(), api, scenarios.run(&self.kelson())]
     }
 
     fn old_etcd(&self) -> Vec<Command> {
@@ -113,64 +109,15 @@ impl Runner {
         std::iter::once(fetch).chain(tests).collect()
     }
 
-    /// Returns the commands that fetch etcd and kube-apiserver, run the round trip with each release of etcd,
-    /// and run the slow link.
-    fn kubernetes(&self) -> Vec<Command> {
-        let mut fetch = Command::new("bash");
-        fetch.args([".ci/fetch-etcd", "old"]);
-        let apiserver = self.root.join("target/tools/k8s/bin/kube-apiserver");
-        let tests = ["target/peers/3.5", "target/peers"].map(|directory| {
-            let mut test = cargo_test(
-                &[
-                    "--test",
-                    "integration",
-                    "kubernetes::round_trip",
-                    "--",
-                    "--ignored",
-                ],
-                &[],
-            );
-            test.env("KELSON_ETCD_DIR", self.root.join(directory));
-            test.env("KUBE_APISERVER", &apiserver);
-            test
-        });
-        let mut slow_link = cargo_test(
-            &[
-                "--test",
-                "integration",
-                "kubernetes::slow_link",
-                "--",
-                "--ignored",
-            ],
-            &[],
-        );
-        slow_link.env("KUBE_APISERVER", &apiserver);
-        let install = Tool::Kubernetes.install(&self.root);
-        std::iter::once(fetch)
-            .chain(install)
-            .chain(tests)
-            .chain([slow_link])
-            .collect()
+    /// Returns the commands that install what the scenarios need, build the server and run the scenarios.
+    fn scenarios(&self, scenarios: &Scenarios) -> Vec<Command> {
+        vec![scenarios.install(), build_server(), scenarios.run(&self.kelson())]
     }
 
-    /// Returns the commands that fetch the reference, build the server and run the outage suite and its
-    /// application.
-    fn outages(&self) -> Vec<Command> {
-        let mut fetch = Command::new("bash");
-        fetch.args([".ci/fetch-etcd", "reference"]);
-        let mut suite = Command::new("python3");
-        suite.arg("e2e/outages/suite.py");
-        suite.arg("--kelson").arg(self.xtask.with_file_name("kelson"));
-        let mut application = Command::new("python3");
-        application.args([
-            "e2e/outages/application.py",
-            "--control",
-            "target/peers/etcd",
-        ]);
-        application
-            .arg("--kelson")
-            .arg(self.xtask.with_file_name("kelson"));
-        vec![fetch, build_server(), suite, application]
+    /// Returns the commands that build the package and the image, and run the scenarios that use them.
+    fn guest(&self, scenarios: &Scenarios) -> Vec<Command> {
+        let dist = self.xtask(&["dist", "--arch", "amd64", "--no-pgo", "--etcd-tools", "required"]);
+        vec![scenarios.install(), dist, scenarios.run(&self.kelson())]
     }
 
     /// Returns the commands that build the server as `cargo install` does, and run `kelson-bench` on it.
@@ -265,11 +212,16 @@ impl Runner {
         fetch.args([".ci/fetch-etcd", "control"]);
         let mut cut = self.xtask(&["power-cut", "--dir", "target"]);
         cut.args(["--control", "target/peers/etcd-3.5.1", "--binary"]);
-        cut.arg(self.xtask.with_file_name("kelson"));
+        cut.arg(self.kelson());
         if self.root.join(REFERENCE).exists() {
             cut.args(["--binary", REFERENCE]);
         }
         vec![fetch, build_server(), cut]
+    }
+
+    /// Returns the path of the server that [`build_server`] builds.
+    fn kelson(&self) -> PathBuf {
+        self.xtask.with_file_name("kelson")
     }
 
     fn xtask(&self, arguments: &[&str]) -> Command {

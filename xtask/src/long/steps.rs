@@ -1,6 +1,7 @@
 //! [`STEPS`]: the table of the suites that `cargo xtask long` runs.
 
-use super::suite::{Suite, Tool};
+use super::scenarios::Scenarios;
+use super::suite::Suite;
 
 /// One suite of the long run.
 #[derive(Debug)]
@@ -22,15 +23,16 @@ pub(super) enum Action {
     /// The `sim` suite, on seeds that depend on the commit.
     Simulation,
     /// The API and Kubernetes suites and the Go client's harmless clients, against the reference etcd.
-    Reference,
+    Reference(Scenarios),
     /// The tests of adoptions and shadows, with each older release of etcd.
     OldEtcd,
-    /// The move from etcd 3.5 and 3.7 and back, under kube-apiserver.
-    Kubernetes,
-    /// `e2e/outages/suite.py` on its default seeds.
-    Outages,
-    /// `cargo xtask upgrade` from the newest release, and the tests that need the binary of release 0.2.0.
-    Upgrade,
+    /// `cargo xtask upgrade` from the newest and the first release, the end-to-end tests that need the newest
+    /// release's binary, and the tests that need the binary of release 0.2.0.
+    Upgrade(Scenarios),
+    /// End-to-end tests on the server of the working tree.
+    Scenarios(Scenarios),
+    /// End-to-end tests on the package and the image, which `cargo xtask dist` builds first.
+    Guest(Scenarios),
     /// `cargo xtask mutants`.
     Mutants,
     /// `cargo xtask power-cut` at its default size, with the control.
@@ -60,24 +62,32 @@ pub(super) const STEPS: &[Step] = &[
         name: "no-debug",
         help: "everything compiles without debug assertions, as in a release build",
         action: Action::Suite(Suite {
-            commands: &[".ci/check-release-code"],
-            tools: &[],
+            command: ".ci/check-release-code",
+            needs_protoc: false,
         }),
     },
     Step {
         name: "macos",
         help: "everything compiles for macOS on arm64, with the oldest supported Rust (needs micromamba)",
         action: Action::Suite(Suite {
-            commands: &[".ci/check-macos"],
-            tools: &[],
+            command: ".ci/check-macos",
+            needs_protoc: false,
         }),
     },
     Step {
         name: "embed",
         help: "the example that embeds a cluster in a Rust test (needs micromamba)",
         action: Action::Suite(Suite {
-            commands: &["cargo test --manifest-path examples/embed/Cargo.toml"],
-            tools: &[Tool::Protoc],
+            command: "cargo test --manifest-path examples/embed/Cargo.toml",
+            needs_protoc: true,
+        }),
+    },
+    Step {
+        name: "crates",
+        help: "each crate builds from its package, as it would after publishing",
+        action: Action::Suite(Suite {
+            command: "cargo package --locked --workspace --allow-dirty",
+            needs_protoc: false,
         }),
     },
     Step {
@@ -153,13 +163,21 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "upgrade",
-        help: "a rolling upgrade from the newest release and back, kelson cluster, and release 0.2.0 (needs root, Go, sshd and sudo)",
-        action: Action::Upgrade,
+        help: "rolling upgrades from the newest and the first release, kelson cluster, the package, and 0.2.0 (needs root, Go and micromamba)",
+        action: Action::Upgrade(Scenarios {
+            tests: &["e2e/cluster", "e2e/packages"],
+            install: &["hosts", "etcd", "archive", "packages"],
+            jobs: 2,
+        }),
     },
     Step {
         name: "reference",
         help: "etcd 3.7.1 passes the tests of the API and of harmless clients, which validates them (needs Go)",
-        action: Action::Reference,
+        action: Action::Reference(Scenarios {
+            tests: &["e2e/clients/test_go.py"],
+            install: &["etcd"],
+            jobs: 1,
+        }),
     },
     Step {
         name: "old-etcd",
@@ -169,101 +187,108 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "kubernetes",
         help: "under kube-apiserver: moves from etcd 3.5 and 3.7 and back, and a slow link (needs Go and micromamba)",
-        action: Action::Kubernetes,
+        action: Action::Scenarios(Scenarios {
+            tests: &[
+                "e2e/kubernetes/test_scripts.py::test_no_acknowledged_object_is_lost_on_the_way_to_kelson_back_and_there_again",
+                "e2e/kubernetes/test_scripts.py::test_a_paused_apiserver_on_a_slow_link_is_not_refused_and_loses_no_watch",
+            ],
+            install: &["old-etcd", "kubernetes"],
+            jobs: 1,
+        }),
     },
     Step {
         name: "first-light",
         help: "a real kube-apiserver over mutual TLS, while members are killed (needs micromamba)",
-        action: Action::Suite(Suite {
-            commands: &["e2e/kubernetes/first-light.sh"],
-            tools: &[Tool::Kelson, Tool::Kubernetes],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/kubernetes/test_scripts.py::test_first_light"],
+            install: &["kubernetes"],
+            jobs: 1,
         }),
     },
     Step {
         name: "quotas",
         help: "kube-apiserver, beside a witness, fills the database with history and floods one prefix (needs micromamba)",
-        action: Action::Suite(Suite {
-            commands: &["WITNESS=c e2e/kubernetes/quotas.sh"],
-            tools: &[Tool::Kelson, Tool::Kubernetes],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/kubernetes/test_scripts.py::test_quotas"],
+            install: &["kubernetes"],
+            jobs: 1,
         }),
     },
     Step {
         name: "replica",
         help: "kube-apiserver on a replica alone, through changes of the leader (needs micromamba)",
-        action: Action::Suite(Suite {
-            commands: &["e2e/kubernetes/replica.sh"],
-            tools: &[Tool::Kelson, Tool::Kubernetes],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/kubernetes/test_scripts.py::test_replica"],
+            install: &["kubernetes"],
+            jobs: 1,
         }),
     },
     Step {
         name: "put-back",
         help: "under kube-apiserver: deleted objects are put back, and a snapshot is inspected (needs Go and micromamba)",
-        action: Action::Suite(Suite {
-            commands: &[
-                "KUBECTL=kubectl e2e/kubernetes/put-back.sh",
-                "KUBECTL=kubectl e2e/kubernetes/namesakes.sh",
-                "KUBECTL=kubectl e2e/kubernetes/undo.sh",
-                "KUBECTL=kubectl ETCD=etcd e2e/kubernetes/undo.sh",
-                "KUBECTL=kubectl e2e/kubernetes/inspect.sh",
-                "KUBECTL=kubectl ETCD=etcd e2e/kubernetes/inspect.sh",
+        action: Action::Scenarios(Scenarios {
+            tests: &[
+                "e2e/kubernetes/test_scripts.py::test_put_back",
+                "e2e/kubernetes/test_scripts.py::test_namesakes",
+                "e2e/kubernetes/test_scripts.py::test_undo",
+                "e2e/kubernetes/test_scripts.py::test_inspect",
             ],
-            tools: &[Tool::Kelson, Tool::Kubernetes, Tool::Helm, Tool::Etcdctl],
+            install: &["etcd", "kubernetes"],
+            jobs: 1,
         }),
     },
     Step {
         name: "informers",
         help: "two kube-apiservers and their informers under faults (needs Go and micromamba)",
-        action: Action::Suite(Suite {
-            commands: &["e2e/kubernetes/informers.sh"],
-            tools: &[Tool::Kelson, Tool::Kubernetes],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/kubernetes/test_scripts.py::test_informers"],
+            install: &["kubernetes"],
+            jobs: 1,
         }),
     },
     Step {
         name: "kubeadm",
         help: "the etcd phases of kubeadm's init, join and reset, and the move of its static pods (needs root, Go and micromamba)",
-        action: Action::Suite(Suite {
-            commands: &[
-                "e2e/kubernetes/kubeadm.sh",
-                "e2e/cluster/cluster.py kubeadms_static_pods_move_and_return",
-            ],
-            tools: &[Tool::Kelson, Tool::Kubernetes, Tool::Etcdctl],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/kubernetes/test_kubeadm.py"],
+            install: &["hosts", "etcd", "kubernetes"],
+            jobs: 1,
         }),
     },
     Step {
         name: "helm",
         help: "the procedures of the Helm chart under real controllers (needs root, Go and micromamba)",
-        action: Action::Suite(Suite {
-            commands: &["e2e/helm/procedures.py"],
-            tools: &[Tool::Kelson, Tool::Kubernetes, Tool::Etcdctl, Tool::Helm],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/helm"],
+            install: &["hosts", "etcd", "archive", "kubernetes"],
+            jobs: 1,
         }),
     },
     Step {
         name: "guest",
         help: "the package and the image under systemd and Docker, in an emulated Debian (needs root, Go and micromamba)",
-        action: Action::Suite(Suite {
-            commands: &[
-                ".ci/install debootstrap:debootstrap qemu-system-x86_64:qemu-system-x86 qemu-img:qemu-utils mke2fs:e2fsprogs",
-                ".ci/fetch-archive-tools",
-                "cargo xtask dist --arch amd64 --no-pgo --etcd-tools required",
-                "e2e/guest/procedures.py",
-            ],
-            tools: &[Tool::Etcdctl],
+        action: Action::Guest(Scenarios {
+            tests: &["e2e/guest"],
+            install: &["etcd", "guest"],
+            jobs: 1,
         }),
     },
     Step {
         name: "mixin",
         help: "etcd's alert rules and Kelson's dashboard on real metrics (needs Go)",
-        action: Action::Suite(Suite {
-            commands: &["e2e/monitoring/mixin.sh", "e2e/monitoring/dashboard.py"],
-            tools: &[Tool::Kelson, Tool::Prometheus],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/monitoring"],
+            install: &["monitoring"],
+            jobs: 1,
         }),
     },
     Step {
         name: "clients",
         help: "Python's clients, over gRPC, HTTP and WebSocket (needs pip)",
-        action: Action::Suite(Suite {
-            commands: &["python3 e2e/clients/python_clients.py $KELSON"],
-            tools: &[Tool::Kelson, Tool::PythonClients],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/clients/test_python.py"],
+            install: &["clients"],
+            jobs: 1,
         }),
     },
     Step {
@@ -283,17 +308,31 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "outages",
         help: "write gaps and leases in 92 situations, and an application on the Go client, compared with etcd (needs root and Go)",
-        action: Action::Outages,
+        action: Action::Scenarios(Scenarios {
+            tests: &[
+                "e2e/outages/test_situations.py",
+                "e2e/outages/test_application.py",
+            ],
+            install: &["etcd"],
+            jobs: 5,
+        }),
+    },
+    Step {
+        name: "apiserver",
+        help: "a real kube-apiserver while DNS fails, or a member is cut off or has a hung disk (needs root, Go and micromamba)",
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/outages/test_apiserver.py"],
+            install: &["kubernetes"],
+            jobs: 1,
+        }),
     },
     Step {
         name: "libraries",
         help: "client libraries of Python, Node, Java and Rust under faults, compared with etcd (needs root, Go, pip and micromamba)",
-        action: Action::Suite(Suite {
-            commands: &[
-                ".ci/install ip:iproute2 npm:npm javac:default-jdk-headless mvn:maven",
-                "e2e/outages/libraries.py --kelson $KELSON",
-            ],
-            tools: &[Tool::Kelson, Tool::Etcdctl, Tool::Protoc],
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/outages/test_libraries.py"],
+            install: &["etcd", "libraries"],
+            jobs: 1,
         }),
     },
     Step {
