@@ -1,5 +1,5 @@
 //! `docs/commands.md`: what the commands that administer a cluster do beyond etcdctl, and how they fail.
-//! `e2e/etcdctl/admin.py` compares their output with that of etcdctl.
+//! `e2e/etcdctl/test_admin.py` compares their output with that of etcdctl.
 
 use std::path::Path;
 use std::sync::Arc;

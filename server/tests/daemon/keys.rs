@@ -1,5 +1,5 @@
 //! `docs/commands.md`: `kelson get`, `put`, `del` and `watch` with failing members, large listings, pipes and
-//! terminals. `e2e/etcdctl/keys.py` compares their output with that of etcdctl.
+//! terminals. `e2e/etcdctl/test_keys.py` compares their output with that of etcdctl.
 
 use std::path::Path;
 use std::process::Stdio;
