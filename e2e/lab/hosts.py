@@ -10,7 +10,7 @@ The lab's PID 1 only reads from a pipe that the test holds. However the test end
 The kernel then kills everything in the lab, and drops the lab's mounts and network devices, which were never visible outside.
 
 The network is 10.0.0.0/24 on a bridge without a route out. Every host accepts SSH logins from every other one, as root or as `ubuntu`, who
-may use sudo. hosts_disk.py describes what is on a host's disk.
+may use sudo. hosts_disk.py describes what is on a host's disk, and hosts_cli.py runs a lab by hand.
 
 The hosts share the real machine's kernel, which has three consequences. They have no cgroup controllers, so `MemoryMax=` has no effect. They
 can change no sysctl outside `net`. A power cut does not lose the page cache, so it cannot reveal a missing fsync. The lab protects the real
@@ -25,6 +25,7 @@ import subprocess
 import threading
 from contextlib import suppress
 from pathlib import Path
+from typing import Self
 
 from e2e.lab import hosts_cgroups as cgroups
 from e2e.lab.hosts_disk import SEARCH_PATH, install_system
@@ -96,7 +97,7 @@ class Lab:
         self._shared: dict[Path, Path] = {}
         self._sharing = threading.Lock()
 
-    def __enter__(self) -> "Lab":
+    def __enter__(self) -> Self:
         try:
             self.start()
         except BaseException:
@@ -111,6 +112,8 @@ class Lab:
         """Creates the network. The lab ends with the calling process, unless it is `detached`."""
         require_hosts()
         cgroups.remove_abandoned()
+        # The hosts' system files, and the commands that run on them, inherit this mask. With a stricter one, only root could use a host.
+        os.umask(0o022)
         for name in ("hosts", "journals", "shared", "staging"):
             (self.directory / name).mkdir(parents=True)
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "lab", "-f", self.directory / "key"], check=True)
@@ -287,6 +290,7 @@ class Host:
         subprocess.run(self.lab.command("ip", "link", "set", "dev", self.name, "down"), check=True)
 
     def plug_in(self) -> None:
+        """Connects the network cable again."""
         subprocess.run(self.lab.command("ip", "link", "set", "dev", self.name, "up"), check=True)
 
     def move(self, address: str) -> None:
@@ -414,6 +418,7 @@ class Host:
         self.signal_member("STOP")
 
     def thaw(self) -> None:
+        """Resumes the member."""
         self.signal_member("CONT")
 
     def lose_disk(self) -> None:

@@ -66,7 +66,7 @@ mount_kernel_interfaces() {
   mount -n -t devpts -o newinstance,ptmxmode=666,mode=620,gid=5 devpts "$ROOT/dev/pts"
   ln -s pts/ptmx "$ROOT/dev/ptmx"
   cat /proc/sys/kernel/random/uuid > "$ROOT/.lab/boot_id"
-  mount -n --bind "$ROOT/.lab/boot_id" "$ROOT/proc/sys/kernel/random/boot_id"
+  mount -n --bind -o ro "$ROOT/.lab/boot_id" "$ROOT/proc/sys/kernel/random/boot_id"
 }
 
 boot() {

@@ -12,13 +12,21 @@ import uuid
 from pathlib import Path
 
 SEARCH_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
-DIRECTORIES = """.lab dev home/ubuntu/.ssh lab mnt opt proc root/.ssh run srv sys tmp usr/local/bin usr/local/sbin var/cache var/lib
-    var/log/journal var/tmp etc/default etc/ssl/certs etc/sudoers.d etc/systemd/system/multi-user.target.wants""".split()
+DIRECTORIES = [
+    *(".lab", "dev", "lab", "mnt", "opt", "proc", "run", "srv", "sys", "tmp"),
+    *("etc/default", "etc/ssl/certs", "etc/sudoers.d", "etc/systemd/system/multi-user.target.wants"),
+    *("home/ubuntu/.ssh", "root/.ssh", "usr/local/bin", "usr/local/sbin"),
+    *("var/cache", "var/lib", "var/log/journal", "var/tmp"),
+]
 # The only files that come from the real /etc. They describe the programs in /usr.
-COPIED_SETTINGS = "alternatives debian_version ld.so.cache login.defs os-release protocols services shells ssl/openssl.cnf".split()
+COPIED_SETTINGS = ["alternatives", "debian_version", "ld.so.cache", "login.defs", "os-release", "protocols", "services", "shells", "ssl/openssl.cnf"]
 # A host starts without Kelson and etcd, even if the real machine has their packages.
-HIDDEN_IN_USR = """bin/kelson bin/kelson-move bin/etcd bin/etcdctl bin/etcdutl lib/systemd/system/kelson.service lib/systemd/system/etcd.service
-    lib/sysusers.d/kelson.conf""".split()
+HIDDEN_IN_USR = [
+    *(f"bin/{name}" for name in ("kelson", "kelson-move", "etcd", "etcdctl", "etcdutl")),
+    "lib/systemd/system/etcd.service",
+    "lib/systemd/system/kelson.service",
+    "lib/sysusers.d/kelson.conf",
+]
 MASKED_UNITS = [
     # These would configure the kernel or the hardware, which belong to the real machine.
     *(f"systemd-{name}.service" for name in ("binfmt", "modules-load", "pstore", "random-seed", "sysctl", "timesyncd", "udev-trigger", "udevd")),

@@ -1,5 +1,6 @@
 """Clients that write through etcd's Go client while a test changes the cluster. Their sources are in e2e/clients/go."""
 
+import fcntl
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -7,15 +8,19 @@ from functools import cache
 from pathlib import Path
 
 from e2e.lab.hosts import COMMAND_TIMEOUT_SECONDS, Host
-from e2e.lab.tools import ROOT, program
+from e2e.lab.processes import build_go
+from e2e.lab.tools import ROOT
 
 
 @cache
 def go_client(name: str) -> Path:
     """Builds `writer` or `application`, and returns the binary."""
     binary = ROOT / "target/e2e" / name
-    subprocess.run([program("go"), "build", "-o", binary, "."], cwd=ROOT / "e2e/clients/go" / name, check=True)
-    return binary
+    binary.parent.mkdir(parents=True, exist_ok=True)
+    # Without the lock, a test could start the binary while a parallel test is still writing it.
+    with binary.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        return build_go(f"clients/go/{name}", binary)
 
 
 @contextmanager
