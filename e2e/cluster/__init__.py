@@ -1,0 +1,1 @@
+"""Scenarios of `kelson cluster` on hosts with the real systemd."""

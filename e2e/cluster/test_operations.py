@@ -1,51 +1,43 @@
-#!/usr/bin/env python3
-"""Runs `kelson cluster` on the machines of lab.py, over a real sshd with sudo, with faults and while a Go client writes.
-procedures.py runs the manual's blocks as they are written; this file has the stories around them, incidents.py those with an old directory or none,
-and adoption.py those of the move from etcd.
+"""Runs `kelson cluster` over SSH on hosts with the real systemd, with faults and while a Go client writes.
 
-    KELSON=<binary> [KELSON_RELEASED=<binary of the last release>] [KELSON_ETCD_DIR=target/peers] [KUBE_APISERVER=<kube-apiserver>] \\
-        cluster.py [--main | --rare | --long | STORY...]
-
-Without arguments it runs the main and the rare stories. The long ones need KELSON_RELEASED. It needs root, ip, sshd,
-sudo and Go. Each story has network, mount and process namespaces of its own.
+test_incidents.py has the scenarios that start from an outdated cluster directory or from none. e2e/docs runs the manual's command blocks.
 """
 
-import os
 import re
-import sys
-import tempfile
-import time
 from contextlib import ExitStack
 
-import adoption
-import incidents
-from lab import ROOT, eventually, run_isolated
-from managed import Site, build_go_clients, expect, install_by_hand
+import pytest
+
+from e2e.lab.site import Site, expect, install_by_hand
+from e2e.lab.tools import ROOT, kelson, released_kelson, require
+from e2e.lab.waiting import eventually
 
 
-def the_scripts_spare_the_keys_and_the_quorum() -> None:
-    site = Site(3, 3, flags="")
-    for machine in site.machines:
-        install_by_hand(machine, os.environ["KELSON"])
+@pytest.mark.long
+def test_the_scripts_spare_the_keys_and_the_quorum(lab):
+    site = Site(lab, 3, 3, flags="")
+    for host in site.hosts:
+        install_by_hand(host, kelson())
     site.run("./start")
     site.put("before")
     old_key = site.run("cat data.keys")
-    # The new key reaches the machines without a restart, so their data still needs the old one.
+    # The new key reaches the hosts without a restart, so their data still needs the old one.
     site.run("""for COPY in */data.keys; do { head -c 32 /dev/zero | base64; cat data.keys; } > "$COPY"; done; ./push
         sed -i 2d */data.keys; ./push""")
-    for machine in site.machines:
-        expect(old_key, machine.run("cat /etc/kelson/data.keys"))
-    site.machines[2].freeze()
+    for host in site.hosts:
+        expect(old_key, host.run("cat /etc/kelson/data.keys"))
+    site.hosts[2].freeze()
     pids = site.pids()
     site.fails("./push --restart m1 m2", "restart")
     assert site.pids() == pids
     site.run("./push --restart")
-    site.check(*site.machines)
+    site.check(*site.hosts)
 
 
-def settings_change_without_a_failed_request() -> None:
-    site = Site(3, 3, "--ssh-user ubuntu --tls-san kelson.example.com")
-    m1, m2, m3 = site.machines
+@pytest.mark.ci
+def test_settings_change_without_a_failed_request(lab):
+    site = Site(lab, 3, 3, "--ssh-user ubuntu --tls-san kelson.example.com")
+    m1, m2, m3 = site.hosts
     site.refuses("kelson cluster apply .", "Pass --yes")
     output = site.run("kelson cluster apply . --yes")
     expect("Checked m1, m2, m3.", output)
@@ -77,9 +69,10 @@ def settings_change_without_a_failed_request() -> None:
     site.check(m1, m2, m3)
 
 
-def members_and_keys_change_without_a_failed_request() -> None:
-    site = Site(4, 3)
-    m1, m2, m3, m4 = site.machines
+@pytest.mark.release
+def test_members_and_keys_change_without_a_failed_request(lab):
+    site = Site(lab, 4, 3)
+    m1, m2, m3, m4 = site.hosts
     site.run("kelson cluster apply . --yes")
     site.put("first")
     with site.writing(m1, m2, m3):
@@ -104,8 +97,9 @@ def open_watch(site: Site, files: str) -> None:
     eventually("an event", lambda: "/app/first" in site.run(f"cat {files}.events"))
 
 
-def a_revoked_client_loses_its_watch() -> None:
-    site = Site(3, 3)
+@pytest.mark.long
+def test_a_revoked_client_loses_its_watch(lab):
+    site = Site(lab, 3, 3)
     site.run("kelson cluster apply . --yes; for NAME in one two spared; do kelson certs client . $NAME; cp $NAME.* ~; done")
     site.run("kelson certs renew .; kelson cluster apply . --yes")
     site.put("first")
@@ -113,7 +107,7 @@ def a_revoked_client_loses_its_watch() -> None:
     for name in ("one", "two"):
         open_watch(site, f"~/{name}")
         site.run(f"cp -R . ~/before-{name}")
-        with site.writing(*site.machines):
+        with site.writing(*site.hosts):
             site.run(f"kelson certs revoke . {name}; kelson cluster apply . --yes")
         site.put(f"after-{name}")
         expect(f"after-{name}", site.run("kelson get /app/ --prefix --cert ~/spared.crt --key ~/spared.key"))
@@ -123,13 +117,15 @@ def a_revoked_client_loses_its_watch() -> None:
         site.refuses(f"kelson cluster apply ~/before-{name} --yes", "outdated copy")
     site.run("cp root.* ~; kelson certs revoke . root; kelson cluster apply . --yes")
     assert site.workstation.attempt("kelson get /app/first --cert ~/root.crt --key ~/root.key")[0]
-    site.check(*site.machines)
+    site.check(*site.hosts)
 
 
-def the_cas_are_replaced_without_a_failed_request() -> None:
+@pytest.mark.release
+def test_the_cas_are_replaced_without_a_failed_request(lab):
     """The command is killed in each of its steps."""
-    site = Site(3, 3)
-    m1, m2, m3 = site.machines
+    require("curl")
+    site = Site(lab, 3, 3)
+    m1, m2, m3 = site.hosts
     rotate = "kelson cluster rotate-ca . --yes"
     site.run("kelson certs client . app; kelson cluster apply . --yes; cp -R . ~/old")
     site.put("first")
@@ -153,21 +149,24 @@ def the_cas_are_replaced_without_a_failed_request() -> None:
     site.check(m1, m2, m3)
     assert "afterwards" not in site.run("cat ~/old/app.events")
     expect("afterwards", site.run("kelson get /app/afterwards --cert app.crt --key app.key"))
-    # A member checks the source address of a peer, so the probes come from another member's machine.
-    for place, is_accepted in ((site.directory, True), (site.workstation.home / "old", False)):
-        for machine in (m2, m3):
+    # A member checks the source address of a peer, so the probes come from another member's host.
+    site.run(f"cd ~; tar c prod old | ssh {m1.address} tar x; cd prod")
+    for place, is_accepted in (("prod", True), ("old", False)):
+        for host in (m2, m3):
             for port, ca, own in ((2379, "client-ca", "root"), (2380, "peer-ca", "m1/peer")):
-                probe = f"curl -sS --cacert {site.directory}/{ca}.crt --cert {place}/{own}.crt --key {place}/{own}.key"
-                status, output = m1.attempt(f"{probe} https://{machine.address}:{port}/version")
+                probe = f"curl -sS --cacert prod/{ca}.crt --cert {place}/{own}.crt --key {place}/{own}.key"
+                status, output = m1.attempt(f"{probe} https://{host.address}:{port}/version")
                 assert (status == 0) == is_accepted, (place, port, output)
     expect("nothing to change", site.run("kelson cluster apply ."))
     for command in ("apply", "rotate-ca"):
         site.refuses(f"kelson cluster {command} ~/old --yes", "outdated copy")
 
 
-def expired_cas_are_replaced() -> None:
+@pytest.mark.long
+def test_expired_cas_are_replaced(lab):
     """The first cluster's CAs expire during the pause of a rotation, and those of its next rotation before that begins."""
-    site = Site(3, 3)
+    require("openssl")
+    site = Site(lab, 3, 3)
     rotate = "kelson cluster rotate-ca . --yes"
     site.run(f"kelson cluster apply . --yes; {rotate}")
     site.put("first")
@@ -182,12 +181,13 @@ def expired_cas_are_replaced() -> None:
         site.fails("kelson get key --command-timeout 5s", "expired")
         site.refuses(rotate, cause)
         expect("The CAs are replaced", site.run(f"{rotate} --force"))
-        site.check(*site.machines)
+        site.check(*site.hosts)
 
 
-def a_rotation_waits_for_a_machine_that_is_down() -> None:
-    site = Site(4, 3)
-    m1, m2, m3, m4 = site.machines
+@pytest.mark.long
+def test_a_rotation_waits_for_a_machine_that_is_down(lab):
+    site = Site(lab, 4, 3)
+    m1, m2, m3, m4 = site.hosts
     rotate = "kelson cluster rotate-ca . --yes"
     site.run("kelson cluster apply . --yes")
     site.put("first")
@@ -212,10 +212,11 @@ def a_rotation_waits_for_a_machine_that_is_down() -> None:
     site.check(m1, m2, m3)
 
 
-def a_lost_quorum_and_a_restore() -> None:
+@pytest.mark.ci
+def test_a_lost_quorum_and_a_restore(lab):
     """The members have a separate WAL directory."""
-    site = Site(3, 3)
-    m1, m2, m3 = site.machines
+    site = Site(lab, 3, 3)
+    m1, m2, m3 = site.hosts
     site.run("kelson cluster apply . --yes --set ETCD_WAL_DIR=/srv/wal")
     site.put("saved")
     site.run("kelson snapshot save ~/backup.db")
@@ -242,40 +243,43 @@ def a_lost_quorum_and_a_restore() -> None:
     assert (m3.root / "var/lib/kelson/member.replaced").exists() and not (site.directory / "unfinished.json").exists()
 
 
-def a_restore_is_given_up_after_it_has_reached_most_machines() -> None:
+@pytest.mark.long
+def test_a_restore_is_given_up_after_it_has_reached_most_machines(lab):
     """The second way of "Give up a recovery" in docs/recovery.md."""
-    site = Site(3, 3)
+    site = Site(lab, 3, 3)
     site.run("kelson cluster apply . --yes; kelson snapshot save ~/wrong.db")
     site.put("wanted")
     site.interrupt("kelson cluster restore . ~/wrong.db --yes", "==> Restore the snapshot on m3")
     site.fails("kelson cluster apply . --yes", "is unfinished")
     positions = {}
-    for machine in site.machines:
-        export = site.workstation.home / f"{machine.name}.db"
-        output = machine.run(f"""cd /var/lib/kelson; [ ! -e member.replaced ] || cd member.replaced
+    for host in site.hosts:
+        export = f"~/{host.name}.db"
+        output = host.run(f"""cd /var/lib/kelson; [ ! -e member.replaced ] || cd member.replaced
             kelson snapshot export {export} --data-dir $PWD --encryption-key-file /etc/kelson/data.keys 2>&1""")
         print(output)
+        site.run(f"scp {host.address}:{host.name}.db ~")
         positions[export] = [int(re.search(rf"{name}\D+(\d+)", output)[1]) for name in ("term", "index")]
     site.run(f"kelson cluster restore . {max(positions, key=positions.get)} --yes")
-    site.check(*site.machines)
+    site.check(*site.hosts)
 
 
-def a_restore_on_new_machines() -> None:
+@pytest.mark.long
+def test_a_restore_on_new_machines(lab):
     """The steps of "Restore on new machines" in docs/recovery.md."""
-    site = Site(4, 2)
-    old, new = site.machines[:2], site.machines[2:]
+    site = Site(lab, 4, 2)
+    old, new = site.hosts[:2], site.hosts[2:]
     site.run("kelson cluster apply . --yes")
     site.put("saved")
     site.run("kelson snapshot save ~/backup.db")
-    for machine in old:
-        machine.power_off()
+    for host in old:
+        host.power_off()
     site.fails("kelson cluster apply . --yes", "the state of the cluster is unknown")
     restore = "kelson cluster restore . ~/backup.db --yes --without m1,m2"
     site.refuses(restore, "#restore-on-new-machines")
-    for machine in new:
-        site.run(f"kelson certs member . {machine.name}={machine.address}")
+    for host in new:
+        site.run(f"kelson certs member . {host.name}={host.address}")
     site.run(restore)
-    # The first removal still reports the other machine as missing.
+    # The first removal still reports the other host as missing.
     site.fails("kelson cluster remove . m1 --yes", "m2 cannot be asked")
     site.run("kelson cluster remove . m2 --yes")
     site.put("later")
@@ -283,9 +287,10 @@ def a_restore_on_new_machines() -> None:
     expect("nothing to change", site.run("kelson cluster apply . --yes"))
 
 
-def one_member_behind_a_jump_host() -> None:
-    site = Site(2, 1)
-    member, jump = site.machines
+@pytest.mark.release
+def test_one_member_behind_a_jump_host(lab):
+    site = Site(lab, 2, 1)
+    member, jump = site.hosts
     jump.run("ip address add 192.168.0.1/24 dev eth0")
     site.run("""ip address flush dev eth0; ip address add 192.168.0.100/24 dev eth0
         printf 'Host 10.0.0.*\\n  ProxyJump ubuntu@192.168.0.1\\n' > /etc/ssh/local.conf""")
@@ -298,27 +303,29 @@ def one_member_behind_a_jump_host() -> None:
     expect("Faults: 0", site.run(f"{tunnel} > /dev/null 2>&1; {export}; kelson put key value && kelson doctor"))
 
 
-def an_upgrade_from_the_last_release() -> None:
-    released = os.environ["KELSON_RELEASED"]
-    site = Site(3, 3, flags="", program=released)
-    for machine in site.machines:
-        install_by_hand(machine, released)
+@pytest.mark.long
+def test_an_upgrade_from_the_last_release(lab):
+    released = released_kelson()
+    site = Site(lab, 3, 3, flags="", program=released)
+    for host in site.hosts:
+        install_by_hand(host, released)
     site.run("./start")
     site.put("old")
     assert "Restart" not in site.run("kelson cluster apply . --yes")
     expect("kelson cluster", site.run("cat push"))
     site.fails("kelson cluster upgrade . --yes --binary /bin/true", "is not a Kelson")
-    with site.writing(*site.machines):
+    with site.writing(*site.hosts):
         site.interrupt("kelson cluster upgrade . --yes", "==> Restart")
         expect("That is an upgrade", site.run("kelson cluster upgrade . --yes"))
     version = site.run("kelson version | sed -n 's/^Kelson Version: //p'").strip()
-    assert {report["version"] for report in site.check(*site.machines)} == {version}
+    assert {report["version"] for report in site.check(*site.hosts)} == {version}
     expect("nothing to change", site.run("kelson cluster upgrade . --yes"))
 
 
-def five_members_with_a_witness_and_a_replica() -> None:
-    site = Site(6, 4)
-    m1, m2, m3, m4, m5, m6 = site.machines
+@pytest.mark.long
+def test_five_members_with_a_witness_and_a_replica(lab):
+    site = Site(lab, 6, 4)
+    m1, m2, m3, m4, m5, m6 = site.hosts
     site.run("kelson cluster apply . --yes")
     site.run("kelson cluster add . m5=10.0.0.5 --witness --yes; kelson cluster add . m6=10.0.0.6 --replica --yes")
     site.put("first")
@@ -326,91 +333,20 @@ def five_members_with_a_witness_and_a_replica() -> None:
     site.fails("kelson cluster apply . --yes --set ETCD_QUOTA_BACKEND_BYTES=3GiB", "m4 cannot be asked")
     m4.boot()
     site.run("kelson cluster apply . --yes; kelson snapshot save ~/backup.db; kelson cluster restore . ~/backup.db --yes")
-    assert {report["database"]["quota_bytes"] for report in site.check(*site.machines)} == {3 << 30}
-    for machine in (m1, m2, m3, m4, m6):
-        machine.lose_disk()
+    assert {report["database"]["quota_bytes"] for report in site.check(*site.hosts)} == {3 << 30}
+    for host in (m1, m2, m3, m4, m6):
+        host.lose_disk()
     expect("Force a new cluster from m5", site.run("kelson cluster recover . --yes"))
-    members = {member["name"]: member for member in site.check(*site.machines)[0]["members"]}
+    members = {member["name"]: member for member in site.check(*site.hosts)[0]["members"]}
     assert members[m5.name]["is_witness"] and members[m6.name]["role"] == "replica", members
 
 
-def two_runs_at_once() -> None:
-    site = Site(3, 3)
+@pytest.mark.long
+def test_two_runs_at_once(lab):
+    site = Site(lab, 3, 3)
     site.run("kelson cluster apply . --yes; cp -R . ../copy")
     site.run(": > ~/log; ./push --restart > ~/log 2>&1 & until grep -q '==> Restart' ~/log; do sleep 0.1; done; kill -STOP $!")
     site.fails("../copy/push --restart", "another 'kelson cluster' is changing it")
     site.run("kill -KILL $!; wait $! || true")
     eventually("the locks", lambda: site.workstation.attempt("../copy/push --restart")[0] == 0)
-    site.check(*site.machines)
-
-
-MAIN = [
-    settings_change_without_a_failed_request,
-    a_lost_quorum_and_a_restore,
-    adoption.a_playbooks_cluster_moves_and_returns,
-]
-RARE = [
-    members_and_keys_change_without_a_failed_request,
-    the_cas_are_replaced_without_a_failed_request,
-    one_member_behind_a_jump_host,
-    incidents.restarts_and_reboots_fail_no_request,
-    incidents.last_years_copy_rescues_the_cluster,
-    adoption.machines_that_the_playbook_has_rebuilt_join_again,
-    adoption.debians_package_can_be_purged,
-    adoption.kubeadms_static_pods_move_and_return,
-    adoption.every_problem_is_listed_before_any_change,
-    adoption.a_server_that_does_not_start_leaves_the_other_in_charge,
-    adoption.a_single_member_moves_and_returns,
-    adoption.a_cluster_that_the_script_has_moved_can_leave,
-]
-LONG = [
-    the_scripts_spare_the_keys_and_the_quorum,
-    a_revoked_client_loses_its_watch,
-    expired_cas_are_replaced,
-    a_rotation_waits_for_a_machine_that_is_down,
-    a_restore_is_given_up_after_it_has_reached_most_machines,
-    a_restore_on_new_machines,
-    two_runs_at_once,
-    an_upgrade_from_the_last_release,
-    five_members_with_a_witness_and_a_replica,
-    incidents.an_old_copy_follows_a_moved_member_to_new_addresses,
-    incidents.all_machines_get_new_addresses,
-    incidents.a_machine_is_lost_with_the_directory,
-    incidents.a_replacement_from_an_old_copy_spares_the_pipeline,
-    incidents.no_copy_of_the_directory_is_left,
-    incidents.a_cluster_that_was_set_up_by_hand_is_taken_over,
-    incidents.a_failure_of_ssh_splits_no_cluster,
-    incidents.a_move_needs_the_peer_port,
-    incidents.a_removed_member_stays_stopped,
-    incidents.a_removed_member_of_the_last_release_stays_stopped,
-    incidents.a_removed_member_that_adds_itself_returns,
-    incidents.an_expired_ca_and_a_lost_machine,
-    adoption.an_adopted_cluster_is_managed_and_returns_later,
-    adoption.the_way_back_spares_a_cluster_that_serves_and_rescues_one_that_does_not,
-    adoption.the_last_machine_of_an_interrupted_way_back_has_the_data,
-    adoption.interrupted_commands_are_continued,
-    adoption.a_machine_that_fails_during_the_move_leaves_etcd_in_charge,
-    adoption.five_members_move_with_shadows,
-]
-
-
-def main() -> None:
-    stories = {story.__name__: story for story in MAIN + RARE + LONG}
-    if os.getpid() == 1:
-        return stories[sys.argv[1]]()
-    group = {(): MAIN + RARE, ("--main",): MAIN, ("--rare",): RARE, ("--long",): LONG}.get(tuple(sys.argv[1:]))
-    names = [story.__name__ for story in group] if group else sys.argv[1:]
-    if "KELSON" not in os.environ or not set(names) <= set(stories):
-        sys.exit(__doc__ + "\nThe stories: " + ", ".join(stories))
-    with tempfile.TemporaryDirectory() as scratch:
-        build_go_clients(scratch)
-        for name in names:
-            start = time.monotonic()
-            if not run_isolated(name):
-                sys.exit(1)
-            print(f"{name}: ok, {time.monotonic() - start:.0f} s", flush=True)
-    return None
-
-
-if __name__ == "__main__":
-    main()
+    site.check(*site.hosts)
