@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures how long a client cannot write during `kelson cluster adopt` and `leave`, and during a restart of etcd.
 
-Three members run as kubespray sets them up, on the machines of e2e/lab/lab.py. They hold random values of 1 KiB.
-It needs root, ip, sshd, sudo and Go.
+Three members run as kubespray sets them up, on hosts of e2e/lab with the real systemd. They hold random values of 1 KiB.
+It needs root, Go, and the programs that e2e/install installs.
 """
 
 import argparse
@@ -11,17 +11,17 @@ import http.client
 import json
 import os
 import ssl
+import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "server/tests/manual"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-import lab  # type: ignore[import-not-found]
-from layouts import Kubespray  # type: ignore[import-not-found]
-from managed import build_go_clients  # type: ignore[import-not-found]
+from e2e.lab import hosts
+from e2e.migration.layouts import Kubespray
 
 MIB = 1 << 20
 VALUE_BYTES = 1024
@@ -29,11 +29,11 @@ PUTS_PER_REQUEST = 128
 FILLERS = 4
 
 
-def fill(address: str, mebibytes: int, prefix: int) -> None:
+def fill(address: str, pki: Path, mebibytes: int, prefix: int) -> None:
     """Puts keys through etcd's JSON gateway until its database has `mebibytes`."""
-    context = ssl.create_default_context(cafile="ca.crt")
+    context = ssl.create_default_context(cafile=pki / "ca.crt")
     context.verify_flags = ssl.VERIFY_DEFAULT
-    context.load_cert_chain("root.crt", "root.key")
+    context.load_cert_chain(pki / "root.crt", pki / "root.key")
     connection = http.client.HTTPSConnection(address, 2379, context=context)
 
     def call(path: str, request: object) -> dict[str, str]:
@@ -51,18 +51,17 @@ def fill(address: str, mebibytes: int, prefix: int) -> None:
         count += PUTS_PER_REQUEST
 
 
-def measure(mebibytes: int) -> None:
-    lab.TIMEOUT_SECONDS = 3600
-    layout = Kubespray(quota_backend_bytes=8 << 30)
-    lab.shell("ip address add 10.0.0.254/24 dev bridge0")
-    with ThreadPoolExecutor(FILLERS) as pool:
-        list(pool.map(lambda prefix: fill(layout.members[0].address, mebibytes, prefix), range(FILLERS)))
+def measure(lab: hosts.Lab, mebibytes: int) -> None:
+    layout = Kubespray(lab, quota_backend_bytes=8 << 30)
+    # Only a process in the lab's network can reach etcd.
+    filler = lab.command(sys.executable, Path(__file__).resolve(), f"--mib={mebibytes}", "--fill", layout.members[0].address, layout.pki)
+    subprocess.run(filler, check=True)
 
     def restart_etcd() -> None:
         """Kills etcd, which would otherwise wait for its watches to end."""
-        script = "systemctl stop --no-block etcd; systemctl kill --signal=KILL etcd; systemctl stop etcd; systemctl start etcd"
+        script = "systemctl stop --no-block etcd; systemctl kill --signal=KILL etcd || true; systemctl stop etcd; systemctl start etcd"
         with ThreadPoolExecutor(len(layout.members)) as pool:
-            list(pool.map(lambda machine: machine.run(script), layout.members))
+            list(pool.map(lambda host: host.run(script), layout.members))
 
     events: dict[str, Callable[[], object]] = {
         "a restart of etcd": restart_etcd,
@@ -83,13 +82,17 @@ def main() -> None:
     parser.add_argument("--kelson", type=Path, default="target/release/kelson")
     parser.add_argument("--etcd-dir", type=Path, default="target/peers", help="has etcd")
     parser.add_argument("--mib", type=int, default=2048, help="size of etcd's database")
+    parser.add_argument("--fill", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if os.getpid() == 1:
-        return measure(options.mib)
+    if options.fill:
+        address, pki = options.fill
+        with ThreadPoolExecutor(FILLERS) as pool:
+            list(pool.map(lambda prefix: fill(address, Path(pki), options.mib, prefix), range(FILLERS)))
+        return
     os.environ.update(KELSON=str(options.kelson), KELSON_ETCD_DIR=str(options.etcd_dir))
-    with tempfile.TemporaryDirectory() as scratch:
-        build_go_clients(scratch)
-        sys.exit(0 if lab.run_isolated(f"--mib={options.mib}") else 1)
+    hosts.COMMAND_TIMEOUT_SECONDS = 3600
+    with tempfile.TemporaryDirectory(prefix="kelson-move-cost-") as scratch, hosts.Lab(Path(scratch, "lab")) as lab:
+        measure(lab, options.mib)
 
 
 if __name__ == "__main__":
