@@ -7,6 +7,14 @@
 {{- $set := include "kelson.set" . }}
 {{- $first := dict "root" . "from" 0 "to" 1 "port" 2380 }}
 {{- $secrets := dict "encryption" .Values.encryption.existingSecret "identity" $restore.identitySecret }}
+{{- /*
+With OnRootMismatch, the kubelet skips a claim that it has mounted before, so the Job could not read a snapshot that root has copied in
+since. An archive's volume keeps the policy, because the members write its files themselves.
+*/}}
+{{- $values := .Values }}
+{{- if and $restore.snapshot.claimName .Values.podSecurityContext }}
+{{- $values = set (deepCopy .Values) "podSecurityContext" (omit .Values.podSecurityContext "fsGroupChangePolicy") }}
+{{- end }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -22,7 +30,7 @@ metadata:
 spec:
   backoffLimit: 0
   template:
-    {{- include "kelson.jobPod" (dict "root" . "component" "restore") | nindent 4 }}
+    {{- include "kelson.jobPod" (dict "root" (dict "Values" $values "Release" .Release) "component" "restore") | nindent 4 }}
       {{- if $restore.archive.at }}
       initContainers:
         - name: export
