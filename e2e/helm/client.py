@@ -1,4 +1,4 @@
-"""A client that writes throughout a procedure, and checks that no acknowledged write is lost."""
+"""A client that writes through the chart's Service during a procedure, and checks that no acknowledged write is lost."""
 
 import base64
 import http.client
@@ -7,86 +7,109 @@ import secrets
 import ssl
 import threading
 import time
-from pathlib import Path
-from typing import Any
+from contextlib import closing
 
-from cluster import PASSWORD, wait
-from kubelet import Kubelet, Pod
+from e2e.lab.kubeadm_api import Connection
+from e2e.lab.waiting import eventually
+
+PASSWORD = secrets.token_hex(8)
+TIMEOUT_SECONDS = 3
+
+
+def post(connection, path, body, token=""):
+    """Returns the response, or None if the call fails."""
+    try:
+        connection.request("POST", f"/v3/{path}", json.dumps(body), {"Authorization": token} if token else {})
+        response = connection.getresponse()
+        contents = response.read()
+        if response.status == 200:
+            return json.loads(contents)
+    except (OSError, http.client.HTTPException):
+        pass
+    # The next call connects again, so the Service can choose another member.
+    connection.close()
+    return None
+
+
+def log_in(connection):
+    """Returns a token, or nothing if auth is off."""
+    return (post(connection, "auth/authenticate", {"name": "root", "password": PASSWORD}) or {}).get("token", "")
 
 
 class Client:
-    """Writes distinct keys through the pods that the Service selects, and remembers those that were acknowledged."""
+    """Writes distinct keys, and remembers those that were acknowledged."""
 
-    def __init__(self, kubelet: Kubelet) -> None:
-        self.kubelet, self.acknowledged, self.longest_pause = kubelet, set(), 0
-        for name, contents in kubelet.secret("kelson-client-tls").items():
-            Path(name).write_bytes(contents)
-        self.context = ssl.create_default_context(cafile="ca.crt")
-        self.context.load_cert_chain("tls.crt", "tls.key")
-        self.token, self.selector, self.stopping, self.thread = "", {}, threading.Event(), None
+    def __init__(self, namespace):
+        self.namespace, self.acknowledged, self.longest_pause = namespace, set(), 0
+        self.stopping, self.thread = threading.Event(), None
+        files = namespace.secret("kelson-client-tls")
+        identity = namespace.directory / "client.pem"
+        identity.write_bytes(files["tls.crt"] + files["tls.key"])
+        self.context = ssl.create_default_context(cadata=files["ca.crt"].decode())
+        self.context.load_cert_chain(identity)
 
-    def ready(self) -> list[Pod]:
-        self.selector = self.kubelet.api.call("services/kelson")["spec"]["selector"]
-        return self.selected()
+    def ready(self):
+        """Returns the ready pods that the Service selects."""
+        selector = self.namespace.get("services/kelson")["spec"]["selector"]
+        return [pod for pod in self.namespace.pods(",".join(map("=".join, selector.items()))) if pod.is_ready]
 
-    def selected(self) -> list[Pod]:
-        return [pod for pod in self.kubelet.running() if pod.is_ready and self.selector.items() <= pod.metadata["labels"].items()]
+    def connect(self, pod=None, server_name=None):
+        """Returns a connection to `pod`, or else to the Service."""
+        address = pod.address if pod else self.namespace.get("services/kelson")["spec"]["clusterIP"]
+        # The wildcard in the members' certificate covers this name.
+        name = server_name or f"any.kelson-members.{self.namespace.name}.svc.cluster.local"
+        return closing(Connection(self.namespace.cluster.workstation, address, 2379, self.context, TIMEOUT_SECONDS, name))
 
-    def post(self, pod: Pod, path: str, body: dict[str, Any], token: str = "") -> Any:
-        connection = http.client.HTTPSConnection(pod.host, 2379, context=self.context, timeout=10)
-        try:
-            connection.request("POST", f"/v3/{path}", json.dumps(body), {"Authorization": token} if token else {})
-            response = connection.getresponse()
-            return json.load(response) if response.status == 200 else None
-        except (OSError, http.client.HTTPException):
-            return None
-        finally:
-            connection.close()
+    def call(self, path, body, pod=None):
+        with self.connect(pod) as connection:
+            return post(connection, path, body, log_in(connection))
 
-    def call(self, path: str, body: dict[str, Any]) -> Any:
-        for pod in self.selected():
-            if response := self.post(pod, path, body, self.token):
-                return response
-            self.token = self.log_in(pod)
-        return None
+    def refuses_anonymous_reads(self):
+        with self.connect() as connection:
+            return post(connection, "kv/range", {"key": "AA=="}) is None
 
-    def log_in(self, pod: Pod) -> str:
-        session = self.post(pod, "auth/authenticate", {"name": "root", "password": PASSWORD})
-        return (session or {}).get("token", "")
+    def write(self):
+        last, token = time.monotonic(), ""
+        with self.connect() as connection:
+            while not self.stopping.wait(0.1):
+                key = base64.b64encode(secrets.token_bytes(12)).decode()
+                if post(connection, "kv/put", {"key": key, "value": key}, token):
+                    self.acknowledged.add(key)
+                    self.longest_pause, last = max(self.longest_pause, time.monotonic() - last), time.monotonic()
+                elif not self.stopping.wait(0.2):
+                    token = log_in(connection)
 
-    def read_all(self, pod: Pod) -> Any:
-        """Logs in again, because the writes extend their token only on the member that serves them."""
-        return self.post(pod, "kv/range", {"key": "AA==", "range_end": "AA=="}, self.log_in(pod))
-
-    def write(self) -> None:
-        last = time.monotonic()
-        while not self.stopping.wait(0.02):
-            key = base64.b64encode(secrets.token_bytes(12)).decode()
-            if self.call("kv/put", {"key": key, "value": key}):
-                self.acknowledged.add(key)
-                self.longest_pause, last = max(self.longest_pause, time.monotonic() - last), time.monotonic()
-
-    def start(self) -> None:
+    def start(self):
         self.stopping.clear()
         self.thread = threading.Thread(target=self.write, daemon=True)
         self.thread.start()
 
-    def stop(self) -> None:
+    def stop(self):
         self.stopping.set()
         self.thread.join()
 
-    def check(self, step: str, size: int) -> set[str]:
+    def serving(self, size):
+        """Returns the pods and the members, if `size` pods are ready and exactly those are the cluster's members."""
+        pods = self.ready()
+        if len(pods) != size:
+            return None
+        members = (self.call("cluster/member/list", {"linearizable": True}) or {}).get("members", [])
+        return sorted(member.get("name", "") for member in members) == sorted(pod.name for pod in pods) and (pods, members)
+
+    def read_all(self, name):
+        pod = self.namespace.pod(name)
+        return pod and pod.address and self.call("kv/range", {"key": "AA==", "range_end": "AA=="}, pod)
+
+    def check(self, step, size):
         """Waits for `size` members, and checks that each has every acknowledged write. Returns their ids."""
-        wait(f"{size} ready pods", lambda: len(self.ready()) == size)
+        pods, members = eventually(f"{size} ready members ({step})", lambda: self.serving(size), 180, interval=1)
         before = len(self.acknowledged)
-        wait("a write", lambda: self.stopping.is_set() or len(self.acknowledged) > before)
+        eventually(f"a write ({step})", lambda: self.stopping.is_set() or len(self.acknowledged) > before, 180)
         expected = set(self.acknowledged)
-        for pod in self.ready():
-            found = wait(f"a read from {pod.name}", lambda pod=pod: self.read_all(pod))
+        for pod in pods:
+            found = eventually(f"a read from {pod.name} ({step})", lambda pod=pod: self.read_all(pod.name), 180, interval=1)
             lost = expected - {pair["key"] for pair in found.get("kvs", []) if pair.get("value") == pair["key"]}
-            assert not lost, f"{pod.name} lacks {len(lost)} writes"
-        members = wait("the members", lambda: self.call("cluster/member/list", {"linearizable": True}))["members"]
-        assert sorted(member.get("name", "") for member in members) == sorted(pod.name for pod in self.ready()), members
-        print(f"ok: {step}: {size} members have all {len(expected)} acknowledged writes; longest pause {self.longest_pause:.1f} s")
+            assert not lost, f"{step}: {pod.name} lacks {len(lost)} writes"
+        print(f"{step}: {size} members have all {len(expected)} acknowledged writes; longest pause {self.longest_pause:.1f} s")
         self.longest_pause = 0
         return {member["ID"] for member in members}

@@ -1,248 +1,221 @@
-#!/usr/bin/env python3
 """Tests deploy/kubernetes/bitnami-values.yaml: its command and probes on etcd's data, with the variables of Bitnami's chart.
 
-    KELSON=<binary> [KELSON_ETCD_DIR=target/peers] bitnami.py
-
-It needs root, ip and openssl, and runs in network, mount and process namespaces of its own. A pod is a process in a network
-namespace. The test does not render the chart, so it does not check the values that only the chart reads.
+The StatefulSet here is modeled on that chart's. The tests do not render the chart, so they do not check the values that only the chart reads.
 """
 
-import http.client
-import os
+import json
 import re
-import subprocess
-import sys
-import tempfile
-import time
-from collections.abc import Callable
-from pathlib import Path
 
-from lab import NAMESPACES, ROOT
+import pytest
+
+from e2e.lab.images import image_of, kelson_image
+from e2e.lab.tools import ROOT, kelson
+from e2e.lab.waiting import eventually
 
 VALUES = (ROOT / "deploy/kubernetes/bitnami-values.yaml").read_text()
-TIMEOUT_SECONDS = 40
 PASSWORD = "the-password-of-root"
-AS_THE_CHARTS_USER = ["setpriv", "--reuid=1001", "--regid=1001", "--clear-groups"]
-written: list[str] = []
+ETCD_IMAGE = "etcd-with-etcdutl:lab"
+PODS = ["etcd-0", "etcd-1", "etcd-2"]
+LABELS = {"app": "etcd"}
 
 
-def setting(pattern: str) -> str:
+def setting(pattern):
     """Returns the group of `pattern` in the values file."""
     match = re.search(pattern, VALUES, re.MULTILINE)
     assert match, f"the values file lacks {pattern}"
     return match[1]
 
 
-def kelsons_command() -> list[str]:
-    return [word.strip() for key in ("command", "args") for word in setting(rf"^{key}: \[(.*)\]").split(",") if word]
+def image():
+    return ":".join(setting(rf"^  {key}: (\S+)") for key in ("repository", "tag"))
 
 
-def run(script: str) -> str:
-    done = subprocess.run(["sh", "-ec", script], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
-    return done.stdout
+def probe(kind):
+    def field(name):
+        return setting(rf"^custom{kind}Probe:\n(?: .*\n)*? +{name}: (\S+)")
+
+    return {"httpGet": {"path": field("path"), "port": "client"}} | {name: int(field(name)) for name in ("periodSeconds", "timeoutSeconds")}
 
 
-def eventually(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.2)
+class StatefulSet:
+    def __init__(self, namespace):
+        self.namespace, self.run, self.written = namespace, namespace.run, []
 
-
-class Pod:
-    def __init__(self, ordinal: int) -> None:
-        self.name, self.address, self.process = f"etcd-{ordinal}", f"10.0.0.{ordinal + 1}", None
-        self.host = f"{self.name}.etcd-headless.default.svc.cluster.local"
-        self.volume, self.log = Path("/run", self.name), Path(f"/run/{self.name}.log")
-        self.peer_url = f"http://{self.host}:2380"
-
-    def create(self) -> None:
-        run(f"""ip netns add {self.name}; ip link add {self.name} type veth peer name eth0 netns {self.name}
-            ip link set {self.name} master bridge0 up; ip -n {self.name} address add {self.address}/24 dev eth0
-            ip -n {self.name} link set eth0 up; ip -n {self.name} link set lo up; echo {self.address} {self.host} >> /etc/hosts""")
-        self.replace_volume()
-
-    def replace_volume(self) -> None:
-        """Gives it an empty volume with the group and mode that `fsGroup` sets."""
-        run(f"rm -rf {self.volume}; install -d -m 2775 -g 1001 {self.volume}")
-
-    def variables(self) -> dict[str, str]:
-        return {
-            "ETCD_NAME": self.name,
-            "ETCD_DATA_DIR": f"{self.volume}/data",
+    def variables(self):
+        domain = f"etcd-headless.{self.namespace.name}.svc.cluster.local"
+        values = {
+            "ETCD_DATA_DIR": "/bitnami/etcd/data",
             "ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:2379",
             "ETCD_LISTEN_PEER_URLS": "http://0.0.0.0:2380",
-            "ETCD_ADVERTISE_CLIENT_URLS": f"http://{self.host}:2379,http://etcd.default.svc.cluster.local:2379",
-            "ETCD_INITIAL_ADVERTISE_PEER_URLS": self.peer_url,
-            "ETCD_INITIAL_CLUSTER": ",".join(f"{pod.name}={pod.peer_url}" for pod in PODS),
+            "ETCD_ADVERTISE_CLIENT_URLS": f"http://$(ETCD_NAME).{domain}:2379,http://etcd.{self.namespace.name}.svc.cluster.local:2379",
+            "ETCD_INITIAL_ADVERTISE_PEER_URLS": f"http://$(ETCD_NAME).{domain}:2380",
+            "ETCD_INITIAL_CLUSTER": ",".join(f"{pod}=http://{pod}.{domain}:2380" for pod in PODS),
             "ETCD_INITIAL_CLUSTER_TOKEN": "etcd-cluster-k8s",
-            "ETCD_AUTH_TOKEN": "jwt,priv-key=/run/token.pem,sign-method=RS256,ttl=10m",
+            "ETCD_AUTH_TOKEN": "jwt,priv-key=/token/token.pem,sign-method=RS256,ttl=10m",
             # The chart sets these for its start script.
             "ETCD_ON_K8S": "yes",
             "ETCD_START_FROM_SNAPSHOT": "no",
             "ETCD_DISASTER_RECOVERY": "no",
-            "ETCD_CLUSTER_DOMAIN": self.host.partition(".")[2],
-            # Kubernetes sets these for a Service named etcd.
-            "ETCD_PORT": "tcp://10.0.0.200:2379",
-            "ETCD_SERVICE_HOST": "10.0.0.200",
+            "ETCD_CLUSTER_DOMAIN": domain,
+        }
+        name = {"name": "ETCD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
+        return [name, *({"name": name, "value": value} for name, value in values.items())]
+
+    def container(self, name, image, command):
+        return {
+            "name": name,
+            "image": image,
+            "command": command,
+            "env": self.variables(),
+            # It lets a test change the variables of the next pod without a rollout.
+            "envFrom": [{"configMapRef": {"name": "variables", "optional": True}}],
+            "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+            "volumeMounts": [{"name": "data", "mountPath": "/bitnami/etcd"}, {"name": "token", "mountPath": "/token"}],
         }
 
-    def start(self, command: list[str], **variables: str) -> None:
-        words = ["ip", "netns", "exec", self.name, *AS_THE_CHARTS_USER, *command]
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(words, env=self.variables() | variables | {"PATH": os.environ["PATH"]}, stdout=log, stderr=log)
+    def apply(self, container, **settings):
+        pod = {
+            "securityContext": {"runAsNonRoot": True, "runAsUser": 1001, "fsGroup": 1001, "seccompProfile": {"type": "RuntimeDefault"}},
+            "containers": [container | {"ports": [{"name": "client", "containerPort": 2379}]}],
+            "volumes": [{"name": name, "secret": {"secretName": name, "optional": True}} for name in ("token", "snapshot")],
+        }
+        claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "8Gi"}}}
+        spec = {
+            "replicas": len(PODS),
+            "serviceName": "etcd-headless",
+            "podManagementPolicy": "Parallel",
+            "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": int(setting(r"partition: (\d+)"))}},
+            "selector": {"matchLabels": LABELS},
+            "template": {"metadata": {"labels": LABELS}, "spec": pod | settings},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+        }
+        manifest = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "etcd"}, "spec": spec}
+        (self.namespace.directory / "etcd.json").write_text(json.dumps(manifest))
+        self.run("kubectl apply --filename etcd.json")
 
-    def start_kelson(self, **variables: str) -> None:
+    def apply_etcd(self, **settings):
+        readiness = {"httpGet": {"path": "/readyz", "port": "client"}, "periodSeconds": 2, "timeoutSeconds": 5}
+        self.apply(self.container("etcd", ETCD_IMAGE, ["etcd"]) | {"readinessProbe": readiness}, **settings)
+
+    def apply_kelson(self):
+        command = [word.strip() for key in ("command", "args") for word in setting(rf"^{key}: \[(.*)\]").split(",") if word]
+        container = self.container("etcd", image(), command)
         # Bitnami's script hides the password from etcd, but nothing hides it from Kelson.
-        self.start(kelsons_command(), ETCD_ROOT_PASSWORD=PASSWORD, **variables)
+        container["env"].append({"name": "ETCD_ROOT_PASSWORD", "value": PASSWORD})
+        self.apply(container | {"readinessProbe": probe("Readiness"), "livenessProbe": probe("Liveness")})
 
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
+    def wait_until_ready(self, name):
+        return eventually(f"{name} to be ready", lambda: (pod := self.namespace.pod(name)) and pod.is_ready and pod, interval=0.5)
 
-    def responds(self, path: str) -> bool:
-        assert self.process.poll() is None, f"{self.name} has exited"
-        connection = http.client.HTTPConnection(self.address, 2379, timeout=5)
-        try:
-            connection.request("GET", path)
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
-        finally:
-            connection.close()
+    def call(self, name, arguments, user=f"--user root:{PASSWORD}", fails=False):
+        return self.run(f"kelson {arguments} --endpoints {self.namespace.pod(name).address}:2379 {user} --command-timeout 30s", fails=fails)
 
-    def passes(self, probe: str) -> bool:
-        return self.responds(setting(rf"^custom{probe}Probe:\n(?: .*\n)*? +path: (\S+)"))
+    def is_alive(self, name):
+        url = f"http://{self.namespace.pod(name).address}:2379{probe('Liveness')['httpGet']['path']}"
+        return self.run(f"curl --silent --output /dev/null --write-out '%{{http_code}}' {url}") == "200"
 
-    def call(self, arguments: str) -> str:
-        return run(f"kelson {arguments} --endpoints {self.address}:2379 --user root:{PASSWORD} --command-timeout 30s")
-
-
-PODS = [Pod(ordinal) for ordinal in range(3)]
+    def check(self, names, expected_image):
+        """Checks that each pod becomes ready, has every key that was written, and requires a login. Each writes one more key."""
+        for name in names:
+            assert self.wait_until_ready(name).container["image"] == expected_image
+            assert self.is_alive(name)
+            assert self.call(name, "get --prefix key --keys-only").split() == self.written
+            assert "user name is empty" in self.call(name, "get key", user="", fails=True)
+            self.written.append(f"key{len(self.written):03}")
+            self.call(name, f"put {self.written[-1]} value")
 
 
-def serve(pods: list[Pod]) -> None:
-    """Checks that each of `pods` becomes ready, has every key that was written, and requires a login. Each writes one more key."""
-    for pod in pods:
-        eventually(f"{pod.name} to be ready", lambda pod=pod: pod.passes("Readiness"))
-        assert pod.passes("Liveness")
-        assert pod.call("get --prefix key --keys-only").split() == written
-        assert "user name is empty" in run(f"! kelson get key --endpoints {pod.address}:2379 2>&1")
-        written.append(f"key{len(written):03}")
-        pod.call(f"put {written[-1]} value")
-
-
-def create_cluster() -> None:
-    run("""mkdir -p run/bin; cp "$KELSON" run/bin/kelson; cp "$KELSON_ETCD_DIR/etcd" "$KELSON_ETCD_DIR/etcdutl" run/bin
-        openssl genrsa -traditional -out run/token.pem 2048; chmod 644 run/token.pem
-        mkdir etc; echo 127.0.0.1 localhost > etc/hosts; mount -n --bind etc /etc; mount -n --bind run /run
-        ip link set lo up; ip link add bridge0 up type bridge; ip address add 10.0.0.100/24 dev bridge0""")
-    os.chdir("/")
-    os.environ["PATH"] = "/run/bin:/usr/sbin:/usr/bin"
-    for pod in PODS:
-        pod.create()
-    for pod in PODS:
-        pod.start(["etcd"])
-    eventually("etcd", lambda: all(pod.responds("/health") for pod in PODS))
+@pytest.fixture
+def etcd(namespace):
+    """Three members of etcd with auth."""
+    namespace.cluster.load(image_of(ETCD_IMAGE, "etcd", "etcdutl"), kelson_image(kelson(), image()))
+    namespace.run("openssl genrsa -traditional -out token.pem 2048; kubectl create secret generic token --from-file token.pem")
+    service = {"selector": LABELS, "ports": [{"name": "client", "port": 2379}]}
+    # This Service makes the kubelet set variables such as ETCD_PORT, which are no settings.
+    namespace.create("services", {"metadata": {"name": "etcd"}, "spec": service})
+    namespace.create("services", {"metadata": {"name": "etcd-headless"}, "spec": service | {"clusterIP": "None", "publishNotReadyAddresses": True}})
+    members = StatefulSet(namespace)
+    members.apply_etcd()
+    for name in PODS:
+        members.wait_until_ready(name)
     for arguments in (f"user add root:{PASSWORD}", "role add root", "user grant-role root root", "auth enable"):
-        run(f"kelson {arguments} --endpoints {PODS[0].address}:2379")
+        members.call(PODS[0], arguments, user="")
+    members.check(PODS[-1:], ETCD_IMAGE)
+    return members
 
 
-def the_image_is_that_of_the_other_deployment_files() -> None:
-    image = ":".join(setting(rf"^  {key}: (\S+)") for key in ("repository", "tag"))
-    assert f"image: {image}\n" in (ROOT / "deploy/docker/compose.yaml").read_text(), image
+def start_the_rollout(members):
+    members.apply_kelson()
+    eventually("the wait", lambda: "waiting for a member before adopting" in members.namespace.logs(PODS[-1])[-1], interval=0.5)
+    members.namespace.wait_until_running(PODS[-1])
 
 
-def the_first_pod_waits_alive_and_unready_while_etcd_serves() -> None:
-    *others, first = PODS
-    serve([first])
-    first.kill()
-    first.start_kelson()
-    eventually("the liveness probe", lambda: first.passes("Liveness"))
-    eventually("the wait", lambda: "waiting for a member before adopting" in first.log.read_text())
-    serve(others)
+def move(members):
+    start_the_rollout(members)
+    members.namespace.delete_pods(*PODS[:-1], flags="--grace-period=2")
+    members.check(PODS, image())
+
+
+@pytest.mark.ci
+def test_the_image_is_that_of_the_other_deployment_files():
+    assert f"image: {image()}\n" in (ROOT / "deploy/docker/compose.yaml").read_text()
+
+
+@pytest.mark.long
+def test_the_first_pod_waits_alive_and_unready_while_etcd_serves(etcd, namespace):
+    start_the_rollout(etcd)
+    etcd.check(PODS[:-1], ETCD_IMAGE)
     # The rollout must stop here, and the Service must send no client to this pod.
-    assert first.passes("Liveness") and not first.passes("Readiness")
+    failures = f"kubectl get events --field-selector involvedObject.uid={namespace.pod(PODS[-1]).uid},reason=Unhealthy"
+    eventually("a failed readiness probe", lambda: "statuscode: 503" in namespace.run(failures), interval=2)
+    assert etcd.is_alive(PODS[-1]) and not namespace.pod(PODS[-1]).is_ready
+    etcd.check(PODS[:-1], ETCD_IMAGE)
 
 
-def a_rollback_works_while_the_first_pod_waits() -> None:
-    first = PODS[-1]
-    first.kill()
-    first.start(["etcd"])
-    serve([first])
-    first.kill()
-    first.start_kelson()
+@pytest.mark.long
+def test_a_rollback_works_while_the_first_pod_waits(etcd):
+    start_the_rollout(etcd)
+    etcd.apply_etcd()
+    etcd.check(PODS, ETCD_IMAGE)
+    move(etcd)
 
 
-def deleting_the_other_pods_completes_the_move() -> None:
-    members = PODS[0].call("member list")
-    for pod in PODS[:-1]:
-        pod.kill()
-    for pod in PODS[:-1]:
-        pod.start_kelson()
-    serve(PODS)
-    assert PODS[0].call("member list") == members
-    for pod in PODS:
-        assert (pod.volume / "data/member.etcd").is_dir()
-        assert PASSWORD not in pod.log.read_text()
+@pytest.mark.long
+def test_deleting_the_other_pods_completes_the_move(etcd, namespace):
+    members = etcd.call(PODS[0], "member list")
+    move(etcd)
+    assert etcd.call(PODS[0], "member list") == members
+    for name in PODS:
+        assert (namespace.volume(f"data-{name}") / "data/member.etcd").is_dir()
+        assert PASSWORD not in "".join(namespace.logs(name))
 
 
-def a_pod_with_an_empty_volume_rejoins() -> None:
+@pytest.mark.long
+def test_a_pod_with_an_empty_volume_rejoins(etcd, namespace):
+    def lose_volume(name):
+        namespace.run(f"kubectl delete pvc data-{name} --wait=false")
+        namespace.delete_pods(name)
+        etcd.check([name], image())
+        assert len(etcd.call(name, "member list").splitlines()) == len(PODS)
+
+    move(etcd)
+    lose_volume(PODS[0])
     # Before version 11, the chart sets the state after an upgrade.
-    for pod, variables in [(PODS[0], {}), (PODS[1], {"ETCD_INITIAL_CLUSTER_STATE": "existing"})]:
-        pod.kill()
-        pod.replace_volume()
-        pod.start_kelson(**variables)
-        serve([pod])
-        assert len(pod.call("member list").splitlines()) == len(PODS)
+    namespace.run("kubectl create configmap variables --from-literal ETCD_INITIAL_CLUSTER_STATE=existing")
+    lose_volume(PODS[1])
 
 
-def etcd_serves_a_snapshot_on_new_volumes() -> None:
-    PODS[0].call("snapshot save /run/back.db")
-    run("chmod 644 /run/back.db")
-    for pod in PODS:
-        pod.kill()
-        pod.replace_volume()
-        flags = ["name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"]
-        values = [f"--{flag}={pod.variables()['ETCD_' + flag.upper().replace('-', '_')]}" for flag in flags]
-        run(" ".join([*AS_THE_CHARTS_USER, "etcdutl snapshot restore /run/back.db", *values]))
-    for pod in PODS:
-        pod.start(["etcd"])
-    serve(PODS)
-
-
-def run_inside() -> None:
-    for test in (
-        the_image_is_that_of_the_other_deployment_files,
-        create_cluster,
-        the_first_pod_waits_alive_and_unready_while_etcd_serves,
-        a_rollback_works_while_the_first_pod_waits,
-        deleting_the_other_pods_completes_the_move,
-        a_pod_with_an_empty_volume_rejoins,
-        etcd_serves_a_snapshot_on_new_volumes,
-    ):
-        try:
-            test()
-        except AssertionError:
-            for pod in PODS:
-                if pod.process:
-                    print(f"{pod.name}:\n{pod.log.read_text()[-2000:]}")
-            raise
-        print(f"{test.__name__}: ok")
-
-
-def main() -> None:
-    if os.getpid() == 1:
-        return run_inside()
-    if "KELSON" not in os.environ or sys.argv[1:]:
-        sys.exit(__doc__)
-    os.environ.setdefault("KELSON_ETCD_DIR", str(ROOT / "target/peers"))
-    variables = {name: str(Path(os.environ[name]).resolve()) for name in ("KELSON", "KELSON_ETCD_DIR")}
-    command = [*NAMESPACES, sys.executable, "-uB", Path(__file__).resolve()]
-    with tempfile.TemporaryDirectory(prefix="kelson-bitnami-") as scratch:
-        sys.exit(subprocess.run(command, cwd=scratch, env=variables | {"PATH": os.environ["PATH"]}, umask=0o022, check=False).returncode)
-
-
-if __name__ == "__main__":
-    main()
+@pytest.mark.long
+def test_etcd_serves_a_snapshot_on_new_volumes(etcd, namespace):
+    move(etcd)
+    etcd.call(PODS[0], "snapshot save back.db")
+    namespace.run("kubectl create secret generic snapshot --from-file back.db; kubectl scale statefulset etcd --replicas=0")
+    eventually("the end of the pods", lambda: not namespace.pods(), interval=0.5)
+    namespace.run("kubectl delete pvc --all")
+    # The init container does what the chart's start script does for `startFromSnapshot`.
+    flags = ["name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"]
+    arguments = [f"--{flag}=$(ETCD_{flag.upper().replace('-', '_')})" for flag in flags]
+    restore = etcd.container("restore", ETCD_IMAGE, ["etcdutl", "snapshot", "restore", "/snapshot/back.db", *arguments])
+    restore["volumeMounts"].append({"name": "snapshot", "mountPath": "/snapshot"})
+    etcd.apply_etcd(initContainers=[restore])
+    etcd.check(PODS, ETCD_IMAGE)

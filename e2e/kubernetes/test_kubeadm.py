@@ -1,0 +1,98 @@
+"""An unmodified kubeadm creates, grows and shrinks a control plane whose store is Kelson's image."""
+
+import json
+
+import pytest
+
+from e2e.lab.images import kelson_image
+from e2e.lab.kubeadm import ADMIN_KUBECONFIG, KELSON_IMAGE, KUBEADM_API, copy_authorities, init_configuration
+from e2e.lab.kubeadm_api import Api, ApiError, ApiWriter
+from e2e.lab.kubeadm_node import (
+    KUBELET_CONFIG,
+    PKI,
+    component_image,
+    container_status,
+    install_node,
+    link_programs,
+    load_images,
+    on_each,
+    require_nodes,
+    running_container,
+    write_yaml,
+)
+from e2e.lab.tools import kelson, require
+from e2e.lab.waiting import eventually
+
+COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
+
+
+def etcdctl(node, arguments):
+    keys = f"--cacert={PKI}/etcd/ca.crt --cert={PKI}/etcd/healthcheck-client.crt --key={PKI}/etcd/healthcheck-client.key"
+    return node.run(f"etcdctl --endpoints=https://{node.address}:2379 --command-timeout=30s {keys} {arguments} 2> etcdctl.log || ! cat etcdctl.log")
+
+
+def members(node):
+    """Returns the id of each member by its name. No member may be a learner."""
+    listed = json.loads(etcdctl(node, "member list --write-out=json"))["members"]
+    assert not any(member.get("isLearner") for member in listed), listed
+    return {member["name"]: member["ID"] for member in listed}
+
+
+def wait_for_mirror_pod(api, node):
+    def is_ready():
+        pod = api.get(f"api/v1/namespaces/kube-system/pods/etcd-{node.name}") or {"status": {}}
+        return any(status["ready"] and status["image"] == KELSON_IMAGE for status in pod["status"].get("containerStatuses", []))
+
+    eventually(f"a ready mirror pod of the store on {node.name}", is_ready, interval=1, tolerate=ApiError)
+
+
+def join(first, node):
+    """Returns kubeadm's log."""
+    copy_authorities(first, node)
+    node.write("/root/discovery.conf", (first.root / "etc/kubernetes/admin.conf").read_text(), 0o600)
+    settings = {"controlPlane": {"localAPIEndpoint": {"advertiseAddress": node.address}}, "discovery": {"file": {"kubeConfigPath": "/root/discovery.conf"}}}
+    write_yaml(node, "/root/kubeadm.yaml", {"apiVersion": KUBEADM_API, "kind": "JoinConfiguration", **settings})
+    return node.run("kubeadm join --config kubeadm.yaml --skip-phases preflight --v=2")
+
+
+@pytest.mark.long
+def test_kubeadm_init_join_and_reset(lab):
+    require_nodes()
+    require("etcdctl", *COMPONENTS)
+    workstation, nodes = lab.create_hosts(3)
+    first, *others = nodes
+    on_each(nodes, install_node)
+    on_each(nodes, lambda node: link_programs(node, "etcdctl"))
+    load_images(nodes, kelson_image(kelson(), KELSON_IMAGE), *map(component_image, COMPONENTS))
+
+    # The preflight checks want cgroup controllers and a registry, and the add-ons want a pod network.
+    write_yaml(first, "/root/kubeadm.yaml", *init_configuration(first, first.address, KELSON_IMAGE, {"compact-near-quota": "true"}), KUBELET_CONFIG)
+    first.run("kubeadm init --config kubeadm.yaml --skip-phases preflight,addon")
+    api = Api(workstation, first.address, (first.root / ADMIN_KUBECONFIG[1:]).read_text())
+    wait_for_mirror_pod(api, first)
+
+    with ApiWriter(api) as writer:
+        names = {first.name}
+        for node in others:
+            log = join(first, node)
+            assert "[check-etcd] Checking that the etcd cluster is healthy" in log
+            assert "was promoted as a voting member" in log
+            names.add(node.name)
+            assert members(first).keys() == names
+            wait_for_mirror_pod(api, node)
+            assert etcdctl(node, f"get --keys-only /registry/minions/{node.name}").split() == [f"/registry/minions/{node.name}"]
+
+        # The first member to be removed is the leader.
+        leader = members(first)[others[-1].name]
+        etcdctl(first, f"move-leader {leader:x}")
+        for node in reversed(others):
+            container = running_container(node, "etcd")["id"]
+            node.run("kubeadm reset phase remove-etcd-member --v=2")
+            names.remove(node.name)
+            assert members(first).keys() == names
+            eventually("the removed member's exit", lambda node=node, id=container: container_status(node, id)["state"] == "CONTAINER_EXITED", 60)
+            assert container_status(node, container)["exitCode"] == 0
+            node.run("kubeadm reset phase cleanup-node")
+            writer.wait_for_write()
+        assert not writer.lost()
+        print(f"{len(writer.acknowledged)} writes; the longest gap was {writer.longest_gap():.1f} s")
