@@ -44,6 +44,7 @@ jobs:
           - put-back
           - informers
           - kubeadm
+          - migration
           - helm
           - guest
           - mixin

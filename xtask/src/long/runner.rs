@@ -45,6 +45,7 @@ impl Runner {
             Action::Waits => self.waits(),
             Action::Suite(suite) => suite.commands(&self.root),
             Action::Scenarios(scenarios) => self.scenarios(scenarios),
+            Action::BesideRelease(scenarios) => self.beside_release(scenarios),
             Action::Guest(scenarios) => self.guest(scenarios),
             Action::EtcdTests => vec![self.xtask(&["etcd-tests"])],
             Action::Fuzz => {
@@ -58,7 +59,7 @@ impl Runner {
         commands
     }
 
-    /// Returns the commands that upgrade from the newest release, by hand and in the end-to-end `scenarios`.
+    /// Returns the commands that upgrade from the newest release, in the end-to-end `scenarios` and by hand.
     /// Then they upgrade from the first release, build release 0.2.0 and run the tests that need it.
     fn upgrade(&self, scenarios: &Scenarios) -> Vec<Command> {
         let [rolling, from_first] = [self.release.as_str(), "0.1.0"].map(|release| {
@@ -74,21 +75,9 @@ impl Runner {
             &[],
         );
         tests.env("KELSON_0_2_0", old);
-        let released = self.root.join("target/upgrade/kelson-released");
-        let mut copy_released = self.xtask(&["upgrade", "--from", &self.release, "--copy-to"]);
-        copy_released.arg(&released);
-        let mut pytest = scenarios.run(&self.kelson());
-        pytest.env("KELSON_RELEASED", released);
-        vec![
-            build_server(),
-            rolling,
-            copy_released,
-            scenarios.install(),
-            pytest,
-            from_first,
-            build_old,
-            tests,
-        ]
+        let mut commands = self.beside_release(scenarios);
+        commands.extend([rolling, from_first, build_old, tests]);
+        commands
     }
 
     /// Returns the commands that build the reference etcd, and run on it the tests that it must pass too.
@@ -112,6 +101,16 @@ impl Runner {
     /// Returns the commands that install what the scenarios need, build the server and run the scenarios.
     fn scenarios(&self, scenarios: &Scenarios) -> Vec<Command> {
         vec![scenarios.install(), build_server(), scenarios.run(&self.kelson())]
+    }
+
+    /// Like [`Self::scenarios`], but also builds the newest release, for the scenarios that upgrade from it.
+    fn beside_release(&self, scenarios: &Scenarios) -> Vec<Command> {
+        let released = self.root.join("target/upgrade/kelson-released");
+        let mut build_released = self.xtask(&["upgrade", "--from", &self.release, "--copy-to"]);
+        build_released.arg(&released);
+        let mut pytest = scenarios.run(&self.kelson());
+        pytest.env("KELSON_RELEASED", released);
+        vec![scenarios.install(), build_server(), build_released, pytest]
     }
 
     /// Returns the commands that build the package and the image, and run the scenarios that use them.

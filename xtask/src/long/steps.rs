@@ -31,6 +31,8 @@ pub(super) enum Action {
     Upgrade(Scenarios),
     /// End-to-end tests on the server of the working tree.
     Scenarios(Scenarios),
+    /// End-to-end tests that also need the binary of the newest release.
+    BesideRelease(Scenarios),
     /// End-to-end tests on the package and the image, which `cargo xtask dist` builds first.
     Guest(Scenarios),
     /// `cargo xtask mutants`.
@@ -248,7 +250,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "kubeadm",
-        help: "the etcd phases of kubeadm's init, join and reset, and the move of its static pods (needs root, Go and micromamba)",
+        help: "the etcd phases of kubeadm's init, join and reset, under real kubelets (needs root, Go and micromamba)",
         action: Action::Scenarios(Scenarios {
             tests: &["e2e/kubernetes/test_kubeadm.py"],
             install: &["hosts", "etcd", "kubernetes"],
@@ -256,9 +258,18 @@ pub(super) const STEPS: &[Step] = &[
         }),
     },
     Step {
-        name: "helm",
-        help: "the procedures of the Helm chart under real controllers (needs root, Go and micromamba)",
+        name: "migration",
+        help: "kelson cluster adopt and leave, under systemd and under real kubelets (needs root, Go and micromamba)",
         action: Action::Scenarios(Scenarios {
+            tests: &["e2e/migration"],
+            install: &["hosts", "etcd", "packages", "kubernetes"],
+            jobs: 1,
+        }),
+    },
+    Step {
+        name: "helm",
+        help: "the procedures of the Helm chart under a real kubelet (needs root, Go and micromamba)",
+        action: Action::BesideRelease(Scenarios {
             tests: &["e2e/helm"],
             install: &["hosts", "etcd", "archive", "kubernetes"],
             jobs: 1,
