@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from e2e.lab.hosts import Host, Lab
+from e2e.lab.hosts import Host, Lab, require_on_hosts
 from e2e.lab.site import Site, expect, install_by_hand
-from e2e.lab.tools import ROOT, kelson, released_kelson, require
+from e2e.lab.tools import ROOT, kelson, released_kelson
 from e2e.lab.waiting import eventually
 
 
@@ -17,7 +17,7 @@ def boot_ids(site: Site) -> set[str]:
 
 def expire(site: Site, stem: str, ca: str) -> None:
     """Gives the certificate STEM.crt in the current directory a date that has passed."""
-    require("openssl")
+    require_on_hosts("openssl")
     site.run(f"""openssl x509 -x509toreq -copy_extensions copy -in {stem}.crt -key {stem}.key -out ~/request
         openssl x509 -req -copy_extensions copy -in ~/request -CA {ca}.crt -CAkey {ca}.key -days 0 -out {stem}.crt""")
 
@@ -242,7 +242,7 @@ def test_a_removed_member_that_adds_itself_returns(lab):
 
 @pytest.mark.long
 def test_an_expired_ca_and_a_lost_machine(lab):
-    require("openssl")
+    require_on_hosts("openssl")
     site = Site(lab, 4, 3)
     m1, m2, m3, m4 = site.hosts
     site.run("kelson cluster apply . --yes")

@@ -8,8 +8,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from e2e.lab.hosts import require_on_hosts
 from e2e.lab.site import Site, expect, install_by_hand
-from e2e.lab.tools import ROOT, kelson, released_kelson, require
+from e2e.lab.tools import ROOT, kelson, released_kelson
 from e2e.lab.waiting import eventually
 
 
@@ -123,7 +124,7 @@ def test_a_revoked_client_loses_its_watch(lab):
 @pytest.mark.release
 def test_the_cas_are_replaced_without_a_failed_request(lab):
     """The command is killed in each of its steps."""
-    require("curl")
+    require_on_hosts("curl")
     site = Site(lab, 3, 3)
     m1, m2, m3 = site.hosts
     rotate = "kelson cluster rotate-ca . --yes"
@@ -165,7 +166,7 @@ def test_the_cas_are_replaced_without_a_failed_request(lab):
 @pytest.mark.long
 def test_expired_cas_are_replaced(lab):
     """The first cluster's CAs expire during the pause of a rotation, and those of its next rotation before that begins."""
-    require("openssl")
+    require_on_hosts("openssl")
     site = Site(lab, 3, 3)
     rotate = "kelson cluster rotate-ca . --yes"
     site.run(f"kelson cluster apply . --yes; {rotate}")

@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 import pytest
 
-from e2e.lab.hosts import Host
+from e2e.lab.hosts import Host, require_on_hosts
 from e2e.lab.tools import ROOT, kelson, program, require
 from e2e.lab.waiting import eventually
 
@@ -30,7 +30,7 @@ DIRECTORY = "/root/my-cluster"
 
 @pytest.fixture
 def host(lab):
-    require("curl", "systemd-analyze")
+    require_on_hosts("curl", "systemd-analyze")
     host = lab.add_host("m1", "10.0.0.1")
     host.install(kelson(), "/usr/local/bin/kelson")
     variables = shlex.join(f"{name}={value}" for name, value in NO_IDENTITY.items())

@@ -19,9 +19,9 @@ from pathlib import Path
 import pytest
 
 from e2e.docs.bucket import Bucket
-from e2e.lab.hosts import Host, Lab, require_hosts
+from e2e.lab.hosts import Host, Lab, require_hosts, require_on_hosts
 from e2e.lab.pages import blocks
-from e2e.lab.site import expect, expect_shown
+from e2e.lab.site import check_service_journal, expect, expect_shown
 from e2e.lab.tools import ROOT, kelson, program, require
 from e2e.lab.waiting import eventually
 
@@ -112,6 +112,7 @@ class Site:
             assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.written, (host.name, lines, self.written)
             assert not re.search("FORCE|RESTORED|STATE=new", host.run("cat /etc/kelson/kelson.env")), "a setting was left behind"
             assert not host.run("find /etc/kelson /var/lib/kelson -maxdepth 1 -type f -perm /o=r")
+            check_service_journal(host)
         expect("permission denied", self.fails("ETCDCTL_CERT=app.crt ETCDCTL_KEY=app.key kelson get /other"))
         places = [self.bucket.data, *(host.root / "var/lib/kelson" for host in self.hosts)]
         leaks = subprocess.run(["grep", "-rlsF", SECRET, *places], capture_output=True, text=True, check=False).stdout
@@ -149,7 +150,8 @@ class SharedSite:
 @pytest.fixture(scope="module")
 def shared_site(module_scratch):
     require_hosts()
-    require("minio", "openssl", "curl", "systemd-analyze")
+    require("minio")
+    require_on_hosts("openssl", "curl", "python3", "systemd-analyze")
     shared = SharedSite(module_scratch)
     with shared.cleanup:
         yield shared
@@ -282,7 +284,7 @@ def test_inspect_the_cluster(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_renew_under_load(site):
     """Every request makes a new connection to one member, so a single failed handshake shows."""
     directory = site.workstation.home / "prod"
@@ -311,7 +313,7 @@ def test_renew_under_load(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_renew_expired_certificates(site):
     for host in site.hosts:
         site.workstation.run(f"""openssl req -new -key {host.name}/server.key -subj /CN=old -addext subjectAltName=IP:{host.address} |
@@ -325,7 +327,7 @@ def test_renew_expired_certificates(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_revoke_a_client_and_replace_the_cas(site):
     as_app = "kelson get /app/greeting --cert {0}.crt --key {0}.key"
     site.follow("Revoke a client 1")
@@ -340,7 +342,7 @@ def test_revoke_a_client_and_replace_the_cas(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_rotate_the_data_key(site):
     site.workstation.run("cp data.keys old.keys")
     site.follow("Rotate the data key 1")
@@ -355,7 +357,7 @@ def test_rotate_the_data_key(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_change_a_setting_while_members_are_down(site):
     """One host has kept only its data, as after a new installation of its system. All start without the old data key."""
     for host in site.hosts:
@@ -369,7 +371,7 @@ def test_change_a_setting_while_members_are_down(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_reboot_the_machines(site):
     boot_id = "cat /proc/sys/kernel/random/boot_id"
     former_boots = {host.run(boot_id) for host in site.hosts}
@@ -378,7 +380,7 @@ def test_reboot_the_machines(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_pull_an_old_directory_and_a_new_one(site):
     """The old copy is that of the first day. It takes the place of the directory."""
     site.workstation.run("cd ..; mv prod current; mv first-day prod; cd prod; cp ../current/archive.key ../current/*-ca.key ../current/app.* .")
@@ -391,7 +393,7 @@ def test_pull_an_old_directory_and_a_new_one(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_put_keys_back(site):
     """Deletes keys by mistake, and takes them from an earlier snapshot, from the archive, and from a new snapshot."""
     site.workstation.run("kelson snapshot save nightly.db; kelson del /app/greeting")
@@ -411,7 +413,7 @@ def test_put_keys_back(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_lose_a_member(site):
     lost = site.hosts[2]
     lost.lose_disk()
@@ -428,7 +430,7 @@ def test_lose_a_member(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_lose_the_quorum(site):
     *lost, survivor = site.hosts
     site.put("before-the-loss")
@@ -454,7 +456,7 @@ def test_lose_the_quorum(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_restore_from_the_archive(site):
     """One member still has its data, and two have empty disks."""
     site.put("archived")
@@ -468,7 +470,7 @@ def test_restore_from_the_archive(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_restore_an_encrypted_snapshot(site):
     age = site.lab.share(program("age"))
     site.workstation.run(f"kelson snapshot save plain.db; {age} -e -i archive.key -o backup.db plain.db; kelson put /app/lost 1")
@@ -477,7 +479,7 @@ def test_restore_an_encrypted_snapshot(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_restore_from_copies(site):
     for host in site.hosts:
         host.run("systemctl stop kelson; cp -a /var/lib/kelson /var/lib/copy; systemctl start kelson")
@@ -490,7 +492,7 @@ def test_restore_from_copies(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_use_up_the_quota(site):
     for host in site.hosts:
         host.run("echo ETCD_QUOTA_BACKEND_BYTES=2000000 >> /etc/kelson/kelson.env; systemctl restart kelson")
@@ -512,7 +514,7 @@ def test_use_up_the_quota(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_add_move_and_remove_a_member(site):
     """The member has a host name."""
     first, second = site.lab.add_hosts({"m4": "10.0.0.4", "m5": "10.0.0.5"})
@@ -529,7 +531,7 @@ def test_add_move_and_remove_a_member(site):
     site.finish()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_move_all_machines(site):
     for number, host in enumerate(site.hosts, 11):
         host.move(f"10.0.0.{number}")
@@ -538,7 +540,7 @@ def test_move_all_machines(site):
     site.check()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_start_over_with_ipv6(site):
     for number, host in [*enumerate(site.hosts, 1), (100, site.workstation)]:
         host.run(f"ip address add fd00::{number}/64 dev eth0 nodad")

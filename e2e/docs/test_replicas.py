@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from e2e.lab.tools import ROOT, kelson, require
+from e2e.lab.hosts import require_on_hosts
+from e2e.lab.tools import ROOT, kelson
 from e2e.lab.waiting import eventually
 
 pytestmark = pytest.mark.release
@@ -114,7 +115,7 @@ class Regions:
 @pytest.fixture
 def voters(lab):
     """A cluster that has no replica yet."""
-    require("curl")
+    require_on_hosts("curl")
     regions = Regions(lab)
     regions.start_voters()
     return regions

@@ -21,6 +21,7 @@ import hashlib
 import os
 import select
 import shlex
+import shutil
 import subprocess
 import threading
 from contextlib import suppress
@@ -76,6 +77,14 @@ def require_hosts() -> None:
     if absent := [package for file, package in SYSTEM_FILES.items() if not Path(file).exists()]:
         missing(f"{', '.join(absent)} (run e2e/install)")
     cgroups.hierarchy()
+    if subprocess.run(["unshare", "--net", "--mount", "--pid", "--fork", "true"], stderr=subprocess.DEVNULL, check=False).returncode:
+        missing("the permission to create namespaces (CAP_SYS_ADMIN)")
+
+
+def require_on_hosts(*programs: str) -> None:
+    """Skips or fails the current test unless the hosts have all of `programs`. Unlike `require`, this accepts only the system's packages."""
+    if absent := [name for name in programs if not shutil.which(name, path="/usr/sbin:/usr/bin")]:
+        missing(f"{', '.join(absent)} in /usr/bin (run e2e/install)")
 
 
 def _enter(pid: int, *namespaces: str) -> list[str]:
@@ -116,6 +125,9 @@ class Lab:
         os.umask(0o022)
         for name in ("hosts", "journals", "shared", "staging"):
             (self.directory / name).mkdir(parents=True)
+        # The changes to a host's /usr are the upper layer of an overlay, which cannot be on another overlay, such as a container's root.
+        if subprocess.check_output(["stat", "--file-system", "--format=%T", self.directory], text=True).strip() == "overlayfs":
+            missing("a scratch directory that is not on overlayfs (set TMPDIR)")
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "lab", "-f", self.directory / "key"], check=True)
         (self.cgroup / "init.scope").mkdir(parents=True)
         if not (self.cgroup / "cgroup.kill").exists():

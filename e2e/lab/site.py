@@ -26,6 +26,12 @@ def expect_shown(page: str, output: str) -> None:
     assert shown and lines(shown) <= lines(output) | {""}, lines(shown) - lines(output)
 
 
+def check_service_journal(host: Host) -> None:
+    """Checks that systemd understood the member's unit, and never had to kill a member that ignored SIGTERM. systemd only logs either problem."""
+    complaints = re.findall(r"^.*(?:Unknown (?:key|section)|State 'stop-sigterm' timed out).*$", host.journal("kelson"), re.MULTILINE)
+    assert not complaints, f"systemd on {host.name} logged: {complaints}"
+
+
 class Site:
     """A workstation whose shell is in the cluster directory `prod`, and the hosts of that cluster."""
 
@@ -84,6 +90,7 @@ class Site:
             listed = sorted(member["peer_urls"][0] for member in reports[-1]["members"])
             assert listed == sorted(f"https://{member.address}:2380" for member in members), listed
             assert not re.search("FORCE|STATE=new", (host.root / "etc/kelson/kelson.env").read_text())
+            check_service_journal(host)
         return reports
 
     def writing(self, *members: Host, files: str = "prod") -> AbstractContextManager[list[str]]:

@@ -14,6 +14,7 @@ import pytest
 
 from e2e.lab import hosts, hosts_cgroups
 from e2e.lab.hosts import Lab, require_hosts
+from e2e.lab.site import check_service_journal
 from e2e.lab.tools import ROOT, MissingRequirement, kelson
 from e2e.lab.waiting import eventually
 
@@ -88,6 +89,23 @@ def test_reboots_power_cuts_and_reinstallations(lab):
     eventually("the host to power off", lambda: not one.is_on)
     lab.close()
     assert sorted("example.service" in log.read_text() for log in lab.journals.glob("one-*.log")) == [False, True]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("lines", "complaint"),
+    [("ExecStart=sleep infinity\nMistyped=yes", "Unknown key"), ("ExecStart=env --ignore-signal=TERM sleep infinity\nTimeoutStopSec=1", "timed out")],
+    ids=["unknown setting", "ignored SIGTERM"],
+)
+def test_complaints_of_systemd_fail_a_scenario(lab, lines, complaint):
+    host = lab.add_host("one", "10.0.0.1")
+    check_service_journal(host)
+    host.write("/etc/systemd/system/kelson.service", f"[Service]\n{lines}\n")
+    host.run("systemctl daemon-reload; systemctl start kelson")
+    eventually("the service's program", lambda: host.run(f"cat /proc/{host.member_pid()}/comm") == "sleep\n")
+    host.run("systemctl stop kelson")
+    with pytest.raises(AssertionError, match=complaint):
+        check_service_journal(host)
 
 
 @pytest.mark.release

@@ -1,6 +1,6 @@
 //! Read replicas on real members: what they serve, what they leave alone, and how they are shown.
 //!
-//! `e2e/docs/replicas.py` runs the procedures of `docs/sites.md`.
+//! `e2e/docs/test_replicas.py` runs the procedures of `docs/sites.md`.
 
 use kelson_launcher::client::{assert_refused, put, put_leased, single, with_metadata};
 use kelson_launcher::http::get;

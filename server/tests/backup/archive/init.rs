@@ -1,5 +1,5 @@
 //! What `kelson init --archive-url` copies for Azure and Google Cloud. It contacts nothing.
-//! `e2e/docs/clouds.py` runs clusters on those files.
+//! `e2e/docs/test_clouds.py` runs clusters on those files.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
