@@ -1,5 +1,5 @@
 //! `kelson init` and `kelson certs`: the files that they write, and those that they must leave alone.
-//! `e2e/docs/procedures.py` runs clusters on those files.
+//! The tests in `e2e/docs/` and `e2e/cluster/` run clusters on those files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -478,32 +478,15 @@ fn a_login_that_only_prints_a_banner_starts_no_cluster() {
     assert!(workstation.files() == before);
 }
 
-/// Writes the directory `c`, and an `ssh` that runs each script here, with `machine/` in place of `/`. That
-/// machine has no service, and suffices for a dry run.
-const WITH_LOCAL_MACHINE: &str = r#"kelson init c m1=127.0.0.1; mkdir -p bin machine/etc/kelson
-cat > bin/ssh <<'END'
-#!/bin/sh
-IFS= read -r SCRIPT
-eval "$(printf %b "$SCRIPT" | sed -E "s,/(etc|var/lib)/kelson,$PWD/machine&,g")"
-END
-echo '#!/bin/sh' > bin/systemctl; chmod +x bin/*"#;
-
-const DRY_RUN: &str = "PATH=$PWD/bin:$PATH; kelson cluster apply c --dry-run";
+const ONE_MEMBER: &str = "kelson init c m1=127.0.0.1";
 
 #[test]
 fn files_with_crlf_are_read_and_edited_like_those_with_lf() {
-    let workstation = Workstation::after(WITH_LOCAL_MACHINE);
+    let workstation = Workstation::after(ONE_MEMBER);
     workstation
         .run("echo SSH_USER=ubuntu >> c/cluster.env; kelson init c --archive-url file:///a; cp -R c lf");
     let to_crlf = r#"for FILE in c/cluster.env c/*/kelson.env; do
         awk '{ sub(/\r$/, ""); printf "%s\r\n", $0 }' $FILE > converted; mv converted $FILE; done"#;
-    // The machine's script needs GNU's `stat`.
-    if cfg!(target_os = "linux") {
-        let plan = workstation.run(DRY_RUN);
-        workstation.run(to_crlf);
-        assert_eq!(workstation.run(DRY_RUN), plan);
-        workstation.run(&format!("{DRY_RUN} --set ETCD_LOG_LEVEL=warn"));
-    }
     for edit in [
         "certs member $DIR m2=127.0.0.2",
         "init $DIR --archive-url file:///b",
@@ -514,17 +497,6 @@ fn files_with_crlf_are_read_and_edited_like_those_with_lf() {
             workstation.run("cat lf/cluster.env lf/*/kelson.env")
         );
     }
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn another_clusters_data_is_found_through_settings_with_crlf() {
-    let workstation = Workstation::after(WITH_LOCAL_MACHINE);
-    workstation.run(r"printf ' ETCD_DATA_DIR = %s\r\n' $PWD/other > machine/etc/kelson/kelson.env");
-    workstation.run(DRY_RUN);
-    workstation.run("mkdir -p other/member/snap; touch other/member/snap/db");
-    let error = workstation.attempt(DRY_RUN).unwrap_err();
-    assert!(error.contains("may hold the data of another cluster"), "{error}");
 }
 
 /// Permissions do not stop root. So each case uses a link to itself, a directory, or a file that is too
@@ -544,17 +516,8 @@ fn a_file_that_cannot_be_read_is_not_taken_for_absent() {
             "kelson certs member c m2=127.0.0.2",
         ),
         ("echo ETCDCTL_CERT=own >> c/cluster.env; mkdir", "c/own", revoke),
-        ("ln -s .removed", "c/.removed", DRY_RUN),
-        (
-            "mkdir -p c/.removed/m2.1; truncate -s 17M",
-            "c/.removed/m2.1/kelson.env",
-            DRY_RUN,
-        ),
-        ("mkdir", "machine/etc/kelson/data.keys", DRY_RUN),
-        ("mkdir", "machine/etc/kelson/trust.log", DRY_RUN),
-        ("mkdir", "machine/etc/kelson/kelson.env", DRY_RUN),
     ] {
-        let workstation = Workstation::after(&format!("{WITH_LOCAL_MACHINE}; {fault} {path}"));
+        let workstation = Workstation::after(&format!("{ONE_MEMBER}; {fault} {path}"));
         if !workstation
             .attempt(command)
             .is_err_and(|error| error.contains(path))
@@ -563,16 +526,4 @@ fn a_file_that_cannot_be_read_is_not_taken_for_absent() {
         }
     }
     assert_eq!(unreported, [""; 0]);
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn an_unreadable_key_of_the_workstation_gets_a_warning() {
-    let workstation = Workstation::after(WITH_LOCAL_MACHINE);
-    let output = workstation.run(&format!("rm c/peer-ca.key; mkdir c/archive.key; {DRY_RUN} 2>&1"));
-    assert!(
-        output.contains("not checked for a copy of archive.key"),
-        "{output}"
-    );
-    assert!(!output.contains("peer-ca.key"), "{output}");
 }
