@@ -81,11 +81,6 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     fn write_past_cache(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(data, offset)
     }
-    /// Whether a write may go on in another thread while its caller continues. A simulated disk needs the
-    /// same order of calls in every run.
-    fn allows_background_writes(&self) -> bool {
-        false
-    }
     /// Length in bytes.
     fn length(&self) -> io::Result<u64>;
     /// Returns the bytes that the file takes on the disk, without its holes; `None` if the disk cannot report

@@ -297,10 +297,6 @@ impl DiskFile for RealFile {
         platform().write_back(&self.file, 0..0)
     }
 
-    fn allows_background_writes(&self) -> bool {
-        true
-    }
-
     fn start_write_back(&self) {
         if self.syncs {
             platform().start_write_back(&self.file);

@@ -1,10 +1,10 @@
 //! The block layer: the storage backend below redb, which adds a checksum to every block.
 //!
 //! `file` implements the backend and documents the file layout, and `layout` computes its offsets.
-//! `checksums` caches the checksum pages, `buffer` collects writes, and `set` is a bitmap of blocks.
+//! `checksums` caches the checksum pages, `run` coalesces adjacent writes, and `set` is a bitmap of blocks.
 
-mod buffer;
 mod checksums;
 pub(super) mod file;
 pub(super) mod layout;
+mod run;
 pub(super) mod set;

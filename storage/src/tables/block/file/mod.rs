@@ -41,12 +41,12 @@ use redb::StorageBackend;
 
 pub(in crate::tables) use self::head::Head;
 use self::head::HeaderCopy;
-use super::buffer::WriteBuffer;
 use super::checksums::{self, Checksums, Group};
 use super::layout::{
     BLOCK_BYTES, GROUPS_START, SUPERBLOCK_BYTES, block_offset, blocks_touched, file_length, group_of,
     group_offset, groups_for, place_in_group, runs,
 };
+use super::run::BlockRun;
 use super::set::BlockSet;
 use crate::disk::DiskFile;
 use crate::error::{Fault, RESCUE};
@@ -91,9 +91,9 @@ pub(in crate::tables) struct BlockFile {
     /// has initialized it.
     length: AtomicU64,
     checksums: Checksums,
-    buffer: WriteBuffer,
+    run: BlockRun,
     /// Every write marks its blocks here before it touches the file, and a hole is checked and punched with
-    /// this lock held. Taken before the locks of `buffer` and `failure`.
+    /// this lock held. Taken before the locks of `run` and `failure`.
     space: Mutex<Space>,
     failure: Mutex<Option<Failure>>,
     header_copy: Mutex<HeaderCopy>,
@@ -207,11 +207,11 @@ impl BlockFile {
     fn over(file: Arc<dyn DiskFile>, path: &Path, length: u64) -> Self {
         Self {
             can_read_cached: file.read_cached_at(&mut [0], 0).is_ok(),
-            buffer: WriteBuffer::new(Arc::clone(&file)),
             file,
             path: path.to_owned(),
             length: AtomicU64::new(length),
             checksums: Checksums::default(),
+            run: BlockRun::default(),
             space: Mutex::default(),
             failure: Mutex::new(None),
             header_copy: Mutex::default(),
@@ -349,8 +349,8 @@ impl BlockFile {
     fn read_run(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
         throttle::yield_if_due();
         let all = first..first + (out.len() / BLOCK_BYTES) as u64;
-        self.buffer
-            .settle(&all)
+        self.run
+            .settle(&*self.file, &all)
             .map_err(|error| self.failed("write", error))?;
         for (number, run) in runs(first, out.len()) {
             self.file
@@ -461,8 +461,8 @@ impl BlockFile {
         for (number, run) in runs(first, data.len()) {
             let content = &data[run];
             let group = self.group(number)?;
-            self.buffer
-                .write(number, content)
+            self.run
+                .write(&*self.file, number, content)
                 .map_err(|error| self.failed("write", error))?;
             for (number, block) in (number..).zip(content.chunks_exact(BLOCK_BYTES)) {
                 group.set(place_in_group(number), block_crc(number, block));
@@ -472,10 +472,10 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Writes the blocks that are in `buffer` to the file.
+    /// Writes the blocks that are buffered in `run` to the file.
     fn settle(&self) -> io::Result<()> {
-        self.buffer
-            .settle_all()
+        self.run
+            .settle_all(&*self.file)
             .map_err(|error| self.failed("write", error))
     }
 

@@ -112,7 +112,7 @@ impl BlockFile {
     fn read_run_if_cached(&self, first: u64, out: &mut [u8]) -> bool {
         throttle::yield_if_due();
         !self
-            .buffer
+            .run
             .holds_any(&(first..first + (out.len() / BLOCK_BYTES) as u64))
             && runs(first, out.len()).all(|(number, run)| {
                 matches!(

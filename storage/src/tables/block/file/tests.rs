@@ -136,13 +136,15 @@ fn what_was_written_is_read_whatever_waits_to_be_written_with_it() {
             }
         }
     }
-    file.settle().unwrap();
     let before = disk.operations();
-    for number in (10..30).rev() {
+    for number in 10..30 {
         file.write_blocks(number, &[1; BLOCK_BYTES]).unwrap();
     }
-    file.settle().unwrap();
-    assert_eq!(disk.operations() - before, 2, "sixteen blocks, and four");
+    assert_eq!(
+        disk.operations() - before,
+        3,
+        "what was left, the first one, and sixteen"
+    );
     written.extend((10..30).map(|number| (number, 0x0101_0101)));
     file.sync().unwrap();
     let again = BlockFile::over(stored, Path::new(PATH), file.length());
