@@ -2,10 +2,13 @@
 //!
 //! They change no state and reject nothing, so each member decides for itself whether and when to make them.
 
+mod saved_keys;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::saved_keys::{Saved, SavedKeys};
 use super::outcome::{Applied, TxnApplied, TxnOpApplied};
 use super::query::{Basis, RangeQuery, named_revision};
 use super::state::State;
@@ -103,8 +106,16 @@ pub(super) struct Responder<'a> {
     mode: ResponseReads,
     /// Operations seen so far.
     operations: usize,
-    /// Operation number, range and, unless the range names a revision, the index at that operation.
-    deferred: Vec<(usize, Range, Option<Basis>)>,
+    /// Operation number, range and, unless the range names a revision, the state at that operation.
+    deferred: Vec<(usize, Range, Option<Moment>)>,
+    saved_keys: SavedKeys,
+}
+
+/// The state that a deferred read must see. It becomes a [`Basis`], whose fields these are.
+struct Moment {
+    keys: Saved,
+    present: u64,
+    complete: u64,
 }
 
 impl<'a> Responder<'a> {
@@ -114,6 +125,7 @@ impl<'a> Responder<'a> {
             mode,
             operations: 0,
             deferred: Vec::new(),
+            saved_keys: SavedKeys::default(),
         }
     }
 
@@ -154,12 +166,13 @@ impl<'a> Responder<'a> {
                     *inline_bytes = left;
                     read?
                 } else {
-                    let basis = cost.map(|_| Basis {
-                        root: state.index.root(),
+                    let span = Span::of(&range.key, &range.range_end);
+                    let moment = cost.map(|_| Moment {
+                        keys: self.saved_keys.save(&state.index, span),
                         present: reading.present,
                         complete: state.revision,
                     });
-                    self.deferred.push((operation, range.clone(), basis));
+                    self.deferred.push((operation, range.clone(), moment));
                     return Ok(RangeResult::default());
                 }
             }
@@ -176,13 +189,25 @@ impl<'a> Responder<'a> {
         if self.deferred.is_empty() {
             return applied;
         }
-        let reads = self.deferred.into_iter().map(|(operation, range, basis)| {
-            // Counting keys at a past revision relies on a root that shows whole revisions.
-            let basis = basis.unwrap_or_else(|| Basis {
-                root: state.index.root(),
-                present: state.revision,
-                complete: state.revision,
-            });
+        let root_of = self.saved_keys.into_roots();
+        let reads = self.deferred.into_iter().map(|(operation, range, moment)| {
+            let basis = match moment {
+                Some(Moment {
+                    keys,
+                    present,
+                    complete,
+                }) => Basis {
+                    root: root_of(keys),
+                    present,
+                    complete,
+                },
+                // Counting keys at a past revision relies on a root that shows whole revisions.
+                None => Basis {
+                    root: state.index.root(),
+                    present: state.revision,
+                    complete: state.revision,
+                },
+            };
             let query = RangeQuery::new(self.shared, state, basis, &range, true);
             (operation, query)
         });

@@ -166,3 +166,52 @@ fn a_deferred_read_fails_after_a_snapshot_that_lacks_its_history() {
     fixture.replace_by(&mut leader);
     assert_compacted(&deferred);
 }
+
+/// The operations read keys singly, in small and in large ranges, both before and after they change them.
+#[test]
+fn deferred_reads_see_the_state_at_their_place_in_the_transaction() {
+    let key = |number: u64| Bytes::from(format!("k{number:03}"));
+    let put_of = |number, value: u64| Put {
+        key: key(number),
+        value: value.to_string().into(),
+        prev_kv: true,
+        ..Put::default()
+    };
+    let mut random = crate::testing::Random::new(1);
+    let (mut inline, mut deferring) = (Fixture::new(), Fixture::new());
+    for fixture in [&mut inline, &mut deferring] {
+        fixture.run(put("a", "1")).unwrap();
+    }
+    for round in 0..20 {
+        let operation = |number| {
+            let first = random.below(400);
+            let range_end = match random.below(3) {
+                0 => Bytes::new(),
+                1 => key(first + random.below(4)),
+                _ => key(first + random.below(400)),
+            };
+            match random.below(20) {
+                0 if round % 4 == 3 => TxnOp::DeleteRange(DeleteRange {
+                    key: key(first),
+                    range_end,
+                    prev_kv: true,
+                }),
+                0..10 => TxnOp::Range(Range {
+                    key: key(first),
+                    range_end,
+                    ..Range::default()
+                }),
+                _ => TxnOp::Put(put_of(first, round * 1000 + number)),
+            }
+        };
+        let command = Command::Txn(txn((0..200).map(operation).collect()));
+        let expected = apply(&mut inline, command.clone(), ResponseReads::Inline).unwrap();
+        let Applied::Deferred(deferred) = apply(&mut deferring, command, DEFER).unwrap() else {
+            panic!("no read may be inline");
+        };
+        assert!(
+            deferred.read_within(usize::MAX).unwrap() == Some(expected),
+            "round {round}"
+        );
+    }
+}
