@@ -1,6 +1,7 @@
 //! Permission decisions. They are pure functions of an [`Auth`], so apply and reads share them.
 
-use super::{Actor, Auth, ROOT, Ranges, Role, User};
+use super::coverage::Coverage;
+use super::{Actor, Auth, ROOT, User};
 use crate::command::{DeleteRange, Put, Txn, TxnOp};
 use crate::error::{Denied, Rejected};
 
@@ -52,16 +53,60 @@ impl Rights<'_> {
 
     /// Requires READ on the keys that `key` and `range_end` select.
     pub fn read(self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
-        permit(self.covers(key, range_end, |role| &role.readable))
+        Checks::of(self).read(key, range_end)
     }
 
     /// Requires WRITE on the keys that `key` and `range_end` select.
     pub fn write(self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
-        permit(self.covers(key, range_end, |role| &role.writable))
+        Checks::of(self).write(key, range_end)
+    }
+
+    /// Requires WRITE on each of `keys`.
+    pub(crate) fn write_each(self, mut keys: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<(), Rejected> {
+        let mut checks = Checks::of(self);
+        keys.try_for_each(|key| checks.write(key.as_ref(), &[]))
     }
 
     /// Requires what a put needs. `lease` is asked about its lease, if it has one.
     pub fn put(self, put: &Put, lease: &mut LeaseCheck<'_>) -> Result<(), Rejected> {
+        Checks::of(self).put(put, lease)
+    }
+
+    /// Requires what a deletion needs.
+    pub fn delete(self, delete: &DeleteRange) -> Result<(), Rejected> {
+        Checks::of(self).delete(delete)
+    }
+
+    /// Requires what every comparison and operation of `txn` needs, in both branches and at any depth.
+    pub fn txn(self, txn: &Txn, lease: &mut LeaseCheck<'_>) -> Result<(), Rejected> {
+        Checks::of(self).txn(txn, lease)
+    }
+}
+
+/// The checks of one request, which share what they have learned about the caller's roles. Both fields are
+/// `None` for a caller who may do everything.
+struct Checks<'a> {
+    readable: Option<Coverage<'a>>,
+    writable: Option<Coverage<'a>>,
+}
+
+impl<'a> Checks<'a> {
+    fn of(Rights(limited): Rights<'a>) -> Self {
+        Self {
+            readable: limited.map(|(auth, user)| Coverage::new(auth, user, |role| &role.readable)),
+            writable: limited.map(|(auth, user)| Coverage::new(auth, user, |role| &role.writable)),
+        }
+    }
+
+    fn read(&mut self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
+        permit((self.readable.as_mut()).is_none_or(|readable| readable.includes(key, range_end)))
+    }
+
+    fn write(&mut self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
+        permit((self.writable.as_mut()).is_none_or(|writable| writable.includes(key, range_end)))
+    }
+
+    fn put(&mut self, put: &Put, lease: &mut LeaseCheck<'_>) -> Result<(), Rejected> {
         self.write(&put.key, &[])?;
         if put.prev_kv {
             self.read(&put.key, &[])?;
@@ -69,16 +114,14 @@ impl Rights<'_> {
         if put.lease == 0 { Ok(()) } else { lease(put.lease) }
     }
 
-    /// Requires what a deletion needs.
-    pub fn delete(self, delete: &DeleteRange) -> Result<(), Rejected> {
+    fn delete(&mut self, delete: &DeleteRange) -> Result<(), Rejected> {
         if delete.prev_kv {
             self.read(&delete.key, &delete.range_end)?;
         }
         self.write(&delete.key, &delete.range_end)
     }
 
-    /// Requires what every comparison and operation of `txn` needs, in both branches and at any depth.
-    pub fn txn(self, txn: &Txn, lease: &mut LeaseCheck<'_>) -> Result<(), Rejected> {
+    fn txn(&mut self, txn: &Txn, lease: &mut LeaseCheck<'_>) -> Result<(), Rejected> {
         for compare in &txn.compares {
             self.read(&compare.key, &compare.range_end)?;
         }
@@ -91,31 +134,6 @@ impl Rights<'_> {
                 TxnOp::DeleteRange(delete) => self.delete(delete),
                 TxnOp::Txn(nested) => self.txn(nested, lease),
             })
-    }
-
-    /// Whether the user's roles together cover the range. An empty or inverted one counts as its first key,
-    /// as in etcd.
-    fn covers(self, key: &[u8], range_end: &[u8], ranges: fn(&Role) -> &Ranges) -> bool {
-        let Some((auth, user)) = self.0 else {
-            return true;
-        };
-        let mut from = key;
-        // Each round moves to the end of an interval, so there are at most as many rounds as intervals.
-        loop {
-            let mut furthest = None;
-            for role in user.roles.iter().filter_map(|name| auth.role(name)) {
-                match ranges(role).end_from(from) {
-                    Some(None) => return true,
-                    Some(Some(end)) if range_end != [0] && range_end <= end => return true,
-                    Some(end) => furthest = furthest.max(end),
-                    None => {}
-                }
-            }
-            match furthest {
-                Some(end) => from = end,
-                None => return false,
-            }
-        }
     }
 }
 

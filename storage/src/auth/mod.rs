@@ -9,6 +9,7 @@
 
 mod change;
 mod check;
+mod coverage;
 mod ranges;
 pub(crate) mod record;
 mod table;

@@ -3,7 +3,7 @@
 use super::Permission;
 
 /// A half-open interval of keys.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct Interval {
     start: Vec<u8>,
     /// `None`: all keys from `start` on.
@@ -26,7 +26,20 @@ impl Ranges {
                 end => Some(end.to_vec()),
             },
         };
-        let mut intervals: Vec<_> = permissions.filter(|held| held.is_valid()).map(interval).collect();
+        Self::merged(permissions.filter(|held| held.is_valid()).map(interval).collect())
+    }
+
+    /// Returns the keys that are in any of `all`.
+    pub(crate) fn union<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
+        Self::merged(all.flat_map(|ranges| &ranges.0).cloned().collect())
+    }
+
+    /// Returns the number of intervals.
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn merged(mut intervals: Vec<Interval>) -> Self {
         intervals.sort_by(|one, other| one.start.cmp(&other.start));
         intervals.dedup_by(|next, kept| {
             let touches = kept.end.as_ref().is_none_or(|end| next.start <= *end);

@@ -192,3 +192,54 @@ fn names_and_the_total_size_are_bounded_and_shrinking_is_always_possible() {
     assert_eq!(denied(&auth, half("y")), Some(Denied::TooLarge.into()));
     assert_eq!(denied(&auth, AuthChange::RoleDelete { role: "r".into() }), None);
 }
+
+/// Role `n` may read from key `n` up to key `n + 1`, except that role 700 grants nothing.
+#[test]
+fn checks_across_many_adjoining_roles_search_each_role_a_few_times() {
+    const ROLES: usize = 1000;
+    let key = |number: usize| format!("{number:04}").into_bytes();
+    let changes = (0..ROLES).flat_map(|number| {
+        let role = format!("r{number}");
+        let permission = Permission {
+            access: Access::Read,
+            key: key(number),
+            range_end: key(number + 1),
+        };
+        let grant = AuthChange::RoleGrantPermission {
+            role: role.as_str().into(),
+            permission,
+        };
+        [
+            Some(add_role(&role)),
+            (number != 700).then_some(grant),
+            Some(grant_role("u", &role)),
+        ]
+    });
+    let auth = after(enabled(), changes.flatten());
+    let coverage = || coverage::Coverage::new(&auth, auth.user("u").unwrap(), |role| &role.readable);
+    let mut shared = coverage();
+    for (first, end, is_covered) in [
+        (0, 1, true),
+        (0, 700, true),
+        (0, 701, false),
+        (700, 701, false),
+        (701, ROLES, true),
+        (701, ROLES + 1, false),
+        (5, 2, true),
+    ] {
+        let mut fresh = coverage();
+        for coverage in [&mut fresh, &mut shared] {
+            assert_eq!(
+                coverage.includes(&key(first), &key(end)),
+                is_covered,
+                "{first}..{end}"
+            );
+        }
+        assert!(fresh.lookups() < 4 * ROLES, "{first}..{end}: {}", fresh.lookups());
+    }
+    assert!(!shared.includes(&key(701), &[0]));
+    for number in 0..ROLES {
+        assert_eq!(shared.includes(&key(number), &[]), number != 700);
+    }
+    assert!(shared.lookups() < 4 * ROLES, "{}", shared.lookups());
+}

@@ -38,7 +38,7 @@ impl LeaseWriters {
             }
         };
         if self.0.get(&id) != Some(&actor.name) && leases.ttl(id).is_some() {
-            leases.attached(id).try_for_each(|key| rights.write(key, &[]))?;
+            rights.write_each(leases.attached(id))?;
             self.0.insert(id, Arc::clone(&actor.name));
         }
         Ok(())

@@ -4,9 +4,12 @@
 //! transaction. The operations on the chosen path are then checked against the same state. The store runs
 //! them afterwards.
 
+mod deleted_keys;
+
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
+use self::deleted_keys::DeletedKeys;
 use crate::command::{Compare, CompareOperand, CompareResult, Put, Range, Txn, TxnOp};
 use crate::error::{Fault, Rejected};
 use crate::key_value::KeyValue;
@@ -158,7 +161,7 @@ impl<R: Records> Before<'_, R> {
         let mut walk = Walk {
             before: self,
             lease_exists,
-            deleted: Vec::new(),
+            deleted: DeletedKeys::default(),
             touches_deleted: false,
         };
         walk.check(txn, &mut decisions.iter())?;
@@ -186,7 +189,7 @@ impl<R: Records> Before<'_, R> {
 struct Walk<'a, 'b, R, L> {
     before: &'a Before<'b, R>,
     lease_exists: L,
-    deleted: Vec<Span<'a>>,
+    deleted: DeletedKeys<'a>,
     /// Whether a put keeps the value or lease of a key that the transaction deletes earlier. This is possible
     /// only because etcd's duplicate-key check misses some overlaps.
     touches_deleted: bool,
@@ -203,7 +206,7 @@ impl<'a, R: Records, L: Fn(i64) -> bool> Walk<'a, '_, R, L> {
                 TxnOp::Range(_) if mutant!("txn-reads-unchecked") => {}
                 TxnOp::Range(range) => self.before.check_revision(range)?,
                 TxnOp::Put(put) => self.check_put(put)?,
-                TxnOp::DeleteRange(delete) => self.deleted.push(Span::of(&delete.key, &delete.range_end)),
+                TxnOp::DeleteRange(delete) => self.deleted.add(Span::of(&delete.key, &delete.range_end)),
                 TxnOp::Txn(nested) => self.check(nested, decisions)?,
             }
         }
@@ -220,7 +223,7 @@ impl<'a, R: Records, L: Fn(i64) -> bool> Walk<'a, '_, R, L> {
         if !self.before.state.root.get(&put.key).is_some_and(|meta| meta.live) {
             return Err(Rejected::KeyNotFound);
         }
-        self.touches_deleted |= self.deleted.iter().any(|span| span.contains(&put.key));
+        self.touches_deleted |= self.deleted.contains(&put.key);
         Ok(())
     }
 }
