@@ -76,7 +76,8 @@ pub struct NodeConfig {
     pub max_wals: u64,
     /// Total size of the caches for pages, records, events and log entries, in bytes.
     pub cache_bytes: u64,
-    /// Maximum size of an encoded command, in bytes.
+    /// Maximum size of a client's request, in bytes. Its command may be several times as large, because a
+    /// command's encoding is wider than protobuf.
     pub max_request_bytes: usize,
     /// Has no effect: every election starts with a pre-vote round.
     pub pre_vote: bool,

@@ -7,7 +7,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ProposeError {
-    /// The encoded command is larger than `max_request_bytes`. It never entered a log.
+    /// The encoded command is larger than `max_request_bytes` allows. It never entered a log.
     #[error("request is too large")]
     TooLarge,
     /// Too many commands are pending on this member. The command never entered a log.

@@ -48,7 +48,7 @@ use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::log::LogStorage;
 use crate::network::connection::PeerContext;
-use crate::network::frame::{Frame, Kind};
+use crate::network::frame::{FRAME_BYTES_MAX, Frame, Kind};
 use crate::network::session::{Session, ended};
 use crate::pending::PendingProposals;
 use crate::stopwatch::Stopwatch;
@@ -69,6 +69,23 @@ const FORWARD_COMMANDS_MAX: usize = 1024;
 /// Allowance for the bytes of a proposal that are not the command: its id, low mark and framing.
 const PROPOSAL_OVERHEAD_BYTES: usize = 64;
 
+/// How many times larger than its protobuf request a command can be. Commands have fields of a fixed width,
+/// and the worst case is a transaction's range of a one-byte key, which grows from 7 to 61 bytes.
+const ENCODING_GROWTH_MAX: usize = 9;
+
+/// The largest proposal that always fits into a peer's frame, together with the proposals or entries that can
+/// share that frame.
+const SHARED_PROPOSAL_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * BATCH_BYTES_MAX;
+
+/// Returns the size of the largest proposal that a member accepts.
+///
+/// The server has already applied `max_request_bytes` to the request as the client encoded it, as etcd does.
+/// This limit must therefore leave room for the wider encoding of a command.
+fn proposal_bytes_max(max_request_bytes: usize) -> usize {
+    let widest = max_request_bytes.saturating_mul(ENCODING_GROWTH_MAX);
+    (widest.min(SHARED_PROPOSAL_BYTES_MAX).max(max_request_bytes)).saturating_add(PROPOSAL_OVERHEAD_BYTES)
+}
+
 /// The queues of requests for the leader, and the task that sends them.
 pub(crate) struct Forwarder {
     pending: Arc<Mutex<PendingProposals>>,
@@ -86,7 +103,7 @@ pub(crate) struct Forwarder {
     leader_service: LeaderServiceSlot,
     request_timeout: Duration,
     election_timeout: Duration,
-    max_request_bytes: usize,
+    proposal_bytes_max: usize,
     store: StoreReader,
     /// `None` if this member does not compress.
     compressor: Option<codec::Compressor>,
@@ -142,7 +159,7 @@ impl Forwarder {
             leader_service: parts.leader_service,
             request_timeout: parts.request_timeout,
             election_timeout: parts.election_timeout,
-            max_request_bytes: parts.max_request_bytes,
+            proposal_bytes_max: proposal_bytes_max(parts.max_request_bytes),
             store: parts.store,
             compressor: parts.compresses.then(codec::Compressor::default),
             stopping: AtomicBool::new(false),
@@ -178,7 +195,7 @@ impl Forwarder {
         let mut bytes = BytesMut::new();
         let (id, low) = (CommandId::NONE, 0);
         let plain_bytes = codec::append_proposal(&mut bytes, &Proposal { id, low, command });
-        if plain_bytes > self.max_request_bytes + PROPOSAL_OVERHEAD_BYTES {
+        if plain_bytes > self.proposal_bytes_max {
             return Err(ProposeError::TooLarge);
         }
         let compressed = match &self.compressor {

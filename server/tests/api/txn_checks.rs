@@ -301,3 +301,29 @@ async fn malformed_operations_are_refused_in_either_branch() {
     );
     assert_eq!(client.revision().await, before);
 }
+
+/// Kelson encodes these ranges in almost nine times as many bytes as protobuf does.
+#[tokio::test]
+async fn the_size_limit_applies_to_the_request_as_the_client_has_encoded_it() {
+    const LIMIT: usize = 70_000;
+    let cluster = Cluster::fresh(
+        3,
+        &[&format!("--max-request-bytes={LIMIT}"), "--max-txn-ops=100000"],
+    )
+    .await;
+    let request = |ranges| {
+        txn(
+            vec![],
+            vec![put_op("a")],
+            vec![Op::RequestRange(single("a")); ranges],
+        )
+    };
+    let fitting = (LIMIT - 40) / 7;
+    assert!(prost::Message::encoded_len(&request(fitting)) > LIMIT - 50);
+    for index in 0..3 {
+        let client = cluster.client(index);
+        assert!(client.txn(request(fitting)).await.unwrap().succeeded);
+        let refusal = client.txn(request(fitting + 10)).await;
+        assert_refused(refusal, Code::InvalidArgument, "etcdserver: request is too large");
+    }
+}
