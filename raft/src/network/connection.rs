@@ -1,11 +1,13 @@
 //! [`Connection`]: an outbound peer connection. Dialing, the hello handshake, and single calls.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::future::FusedFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use kelson_proto::peer;
 use prost::Message;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -13,6 +15,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use super::directory::{Directory, feature_level_max};
 use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use super::link::Links;
+use super::sources::{Source, Sources, Verdict};
 use super::transport::{Reader, Transport, Writer};
 use crate::amnesia::{AmnesiaGuard, Exchange, HistoryReport};
 use crate::codec::invalid;
@@ -44,6 +47,7 @@ pub(crate) struct PeerContext {
     pub(crate) health: Arc<Health>,
     pub(crate) directory: Directory,
     pub(crate) links: Links,
+    pub(crate) sources: Sources,
     /// The origin of the keepalive ticks.
     pub(crate) started: Instant,
     /// Whether large frames are read and written on the blocking pool.
@@ -129,6 +133,10 @@ pub(crate) struct HelloExtras {
     pub(crate) has_keepalives: bool,
     #[prost(message, optional, tag = "33")]
     pub(crate) history: Option<HistoryReport>,
+    /// Whether the sender has dialed a [`Source`] instead of a URL, and so expects that it may have reached
+    /// another member.
+    #[prost(bool, tag = "34")]
+    pub(crate) is_guess: bool,
 }
 
 impl HelloExtras {
@@ -144,10 +152,12 @@ pub(crate) fn put_hello(
     hello: &peer::Hello,
     extension: &peer::HelloExtension,
     history: HistoryReport,
+    is_guess: bool,
 ) {
     let extras = HelloExtras {
         has_keepalives: true,
         history: Some(history),
+        is_guess,
     };
     let parts = [
         hello.encode_to_vec(),
@@ -160,6 +170,10 @@ pub(crate) fn put_hello(
 /// The error of a connection to a member of another cluster. Start scripts search the log for etcd's exact
 /// text.
 pub(crate) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
+
+/// The kind of error with which a dial reports that its guessed address is of no use. The transport uses the
+/// same kind for a URL without a host name.
+const WRONG_ADDRESS: io::ErrorKind = io::ErrorKind::Unsupported;
 
 /// An outbound connection whose handshake has completed.
 pub(crate) struct Connection {
@@ -174,9 +188,74 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    /// Connects to `target` at one of its URLs. If those fail or are slow, it also tries the address at which
+    /// a standing connection has found `target` instead. The error is always that of a URL.
+    pub(crate) async fn connect(context: &PeerContext, target: u64, purpose: Purpose) -> io::Result<Self> {
+        let mut by_url = std::pin::pin!(Self::connect_by_url(context, target, purpose));
+        let source = context.sources.newest(target);
+        let Some(source) = source.filter(|source| source.verdict() == Verdict::Confirmed) else {
+            return by_url.await;
+        };
+        let mut by_source = std::pin::pin!(Self::connect_at(context, target, &source, purpose).fuse());
+        let late_by_source = async {
+            tokio::time::sleep(context.redial_after).await;
+            by_source.as_mut().await
+        };
+        let error = tokio::select! {
+            biased;
+            result = &mut by_url => match result {
+                Ok(connection) => return Ok(connection),
+                Err(error) => error,
+            },
+            Some(connection) = late_by_source => return Ok(connection),
+        };
+        if by_source.is_terminated() {
+            return Err(error);
+        }
+        by_source.await.ok_or(error)
+    }
+
+    /// Connects to `target` at an address from which it has connected, and records in `source` who has
+    /// responded there. A failure is neither logged nor counted, because the address is only a guess.
+    pub(super) async fn connect_at(
+        context: &PeerContext,
+        target: u64,
+        source: &Source,
+        purpose: Purpose,
+    ) -> Option<Self> {
+        let urls = context.directory.urls(target);
+        // A joining member may not know the URLs yet.
+        let mut is_wrong = !urls.is_empty();
+        for url in urls {
+            match Self::dial(context, target, &url, Some(source.address), purpose).await {
+                Ok(connection) => {
+                    if source.set_verdict(Verdict::Confirmed) != Verdict::Confirmed {
+                        tracing::info!(
+                            remote_peer_id = format!("{target:x}"),
+                            url,
+                            address = %source.address,
+                            "reached remote peer at the address from which it has connected, because its URL \
+                             failed or was slow"
+                        );
+                    }
+                    return Some(connection);
+                }
+                Err(error) => is_wrong &= error.kind() == WRONG_ADDRESS,
+            }
+        }
+        if is_wrong {
+            source.set_verdict(Verdict::Wrong);
+        }
+        None
+    }
+
     /// Connects to the first URL of `target` that responds as that member. The next URL is tried when one
     /// fails or is slow. The URLs are looked up and resolved for each connection.
-    pub(crate) async fn connect(context: &PeerContext, target: u64, purpose: Purpose) -> io::Result<Self> {
+    pub(super) async fn connect_by_url(
+        context: &PeerContext,
+        target: u64,
+        purpose: Purpose,
+    ) -> io::Result<Self> {
         let urls = context.directory.urls(target);
         let mut last = io::Error::new(
             io::ErrorKind::NotFound,
@@ -188,7 +267,7 @@ impl Connection {
             attempts.extend(
                 untried
                     .next()
-                    .map(|url| Self::dial(context, target, url, purpose)),
+                    .map(|url| Self::dial(context, target, url, None, purpose)),
             );
             tokio::select! {
                 biased;
@@ -206,13 +285,26 @@ impl Connection {
         Err(last)
     }
 
-    async fn dial(context: &PeerContext, target: u64, url: &str, purpose: Purpose) -> io::Result<Self> {
+    /// Dials `url` and exchanges the hellos. A `guess` replaces the address of the URL's host. If something
+    /// other than `target` responds there, the error is of the kind [`WRONG_ADDRESS`].
+    async fn dial(
+        context: &PeerContext,
+        target: u64,
+        url: &str,
+        guess: Option<IpAddr>,
+        purpose: Purpose,
+    ) -> io::Result<Self> {
         if purpose != Purpose::Incarnations && !(context.amnesia.is_admitted() && context.amnesia.has_heard())
         {
             return Err(io::Error::other("this member is still hearing its peers"));
         }
         let began = Instant::now();
-        let (reader, writer) = open(context, url).await?;
+        // A certificate for another name, or bytes that are not a frame, come from another program or member.
+        let blame_guess = |error: io::Error| match error.kind() {
+            io::ErrorKind::InvalidData if guess.is_some() => WRONG_ADDRESS.into(),
+            _ => error,
+        };
+        let (reader, writer) = open(context, url, guess).await.map_err(blame_guess)?;
         let peer = context.metrics.peer(target);
         let mut reader = FrameReader::new(reader);
         let mut writer = FrameWriter::new(writer);
@@ -232,21 +324,34 @@ impl Connection {
             incarnations: Some(context.amnesia.report_for(target)),
             ..context.directory.introduction()
         };
-        put_hello(&mut writer, &hello, &extension, context.history_for(target));
+        put_hello(
+            &mut writer,
+            &hello,
+            &extension,
+            context.history_for(target),
+            guess.is_some(),
+        );
         writer.flush_within(context.hello_timeout).await?;
-        let frame = reader.require_within(context.hello_timeout).await?;
+        let frame = reader
+            .require_within(context.hello_timeout)
+            .await
+            .map_err(blame_guess)?;
         let HelloExtras {
             has_keepalives,
             history,
+            ..
         } = HelloExtras::of(&frame.body);
-        let (answer, extension) = frame.hello()?;
+        let (answer, extension) = frame.hello().map_err(blame_guess)?;
+        let is_target = (answer.cluster_id, answer.from) == (context.cluster_id, target);
+        if guess.is_some() && !is_target {
+            return Err(WRONG_ADDRESS.into());
+        }
         let report = &extension.incarnations;
         let exchange = context.response_of(target, report.as_ref(), history, began);
         let is_removed = answer.cluster_id == context.cluster_id && extension.removed;
         if is_removed && context.amnesia.believes_removal(target, history) {
             context.directory.declare_removed();
         }
-        let is_target = (answer.cluster_id, answer.from) == (context.cluster_id, target);
         // A refusal with a report may be the evidence that this member has lost state.
         if is_target && (answer.refusal.is_empty() || report.is_some()) {
             context.amnesia.check_peer(exchange).await.map_err(invalid)?;
@@ -304,13 +409,17 @@ impl Connection {
     }
 }
 
-/// Opens a byte stream to `url`. One attempt runs for the whole dial timeout, which a long link needs, while
-/// short attempts follow one another alongside it.
-async fn open(context: &PeerContext, url: &str) -> io::Result<(Reader, Writer)> {
+/// Opens a byte stream to `url`, at the address `guess` if there is one. One attempt runs for the whole dial
+/// timeout, which a long link needs, while short attempts follow one another alongside it.
+async fn open(context: &PeerContext, url: &str, guess: Option<IpAddr>) -> io::Result<(Reader, Writer)> {
+    let connect = || match guess {
+        Some(address) => context.transport.connect_at(url, address),
+        None => context.transport.connect(url),
+    };
     let short_attempts = async {
         tokio::time::sleep(context.redial_after).await;
         loop {
-            let attempt = tokio::time::timeout(context.redial_after, context.transport.connect(url));
+            let attempt = tokio::time::timeout(context.redial_after, connect());
             if let Ok(connected) = attempt.await {
                 return connected;
             }
@@ -318,7 +427,7 @@ async fn open(context: &PeerContext, url: &str) -> io::Result<(Reader, Writer)> 
     };
     tokio::select! {
         biased;
-        connected = context.transport.connect(url) => connected,
+        connected = connect() => connected,
         () = tokio::time::sleep(context.dial_timeout) => {
             Err(io::Error::new(io::ErrorKind::TimedOut, format!("{url} cannot be reached")))
         }

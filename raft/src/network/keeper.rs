@@ -10,12 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::connection::{Connection, PeerContext};
 use super::frame::Purpose;
 use super::link::Link;
 use super::session::{Session, Status};
+use super::sources::{Source, Verdict};
 use crate::metrics::OpenConnection;
 
 /// Shortest time between the starts of two dials. It doubles with each dial that brings no frame.
@@ -152,8 +154,64 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
         self.observe.lock()(Event::Down(error));
     }
 
-    /// Dials until a connection is established.
+    /// Dials until a connection is established. The peer's URLs are dialed at the same pace whether or not a
+    /// source address is tried too, so a wrong address delays nothing.
     async fn dial(&self, backoff: &mut Backoff) -> Connection {
+        let url_failed = Notify::new();
+        let first_dial = backoff.next_dial.max(Instant::now());
+        let by_source = async {
+            // The URLs get a head start, because they are what the operator has configured.
+            let head_start_ends = first_dial + self.context.redial_after;
+            drop(tokio::time::timeout_at(head_start_ends, url_failed.notified()).await);
+            self.dial_sources().await
+        };
+        tokio::select! {
+            biased;
+            connection = self.dial_urls(backoff, &url_failed) => connection,
+            connection = by_source => connection,
+        }
+    }
+
+    /// Dials the address from which the peer has most recently connected, until the peer responds there.
+    async fn dial_sources(&self) -> Connection {
+        let sources = &self.context.sources;
+        let mut pause = REDIAL_PAUSE_MIN;
+        loop {
+            let source = sources.next(self.peer, None).await;
+            let address = source.address;
+            let attempt = async {
+                let connection = self.dial_source(source).await;
+                if connection.is_none() {
+                    tokio::time::sleep(pause).await;
+                }
+                connection
+            };
+            // A dial to the address of a deleted pod only times out, which must not delay the dial to its
+            // successor.
+            tokio::select! {
+                biased;
+                connection = attempt => match connection {
+                    Some(connection) => return connection,
+                    None => pause = (2 * pause).min(REDIAL_PAUSE_MAX),
+                },
+                _ = sources.next(self.peer, Some(address)) => pause = REDIAL_PAUSE_MIN,
+            }
+        }
+    }
+
+    /// Dials `source` once, after any other keeper has finished its trial of that address.
+    async fn dial_source(&self, source: Arc<Source>) -> Option<Connection> {
+        let trial = source.trial.lock().await;
+        match source.verdict() {
+            Verdict::Wrong => return None,
+            Verdict::Confirmed => drop(trial),
+            Verdict::Guess => {}
+        }
+        Connection::connect_at(&self.context, self.peer, &source, self.purpose).await
+    }
+
+    /// Dials the peer's URLs until a connection is established, and notifies `failed` of each failure.
+    async fn dial_urls(&self, backoff: &mut Backoff, failed: &Notify) -> Connection {
         loop {
             if backoff.next_dial > Instant::now() {
                 drop(tokio::time::timeout_at(backoff.next_dial, self.link.redial.notified()).await);
@@ -161,12 +219,13 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
             backoff.next_dial = Instant::now() + backoff.pause;
             let longest = REDIAL_PAUSE_MAX.min(self.context.health.election_timeout);
             backoff.pause = (2 * backoff.pause).min(longest).max(REDIAL_PAUSE_MIN);
-            match Connection::connect(&self.context, self.peer, self.purpose).await {
+            match Connection::connect_by_url(&self.context, self.peer, self.purpose).await {
                 Ok(connection) => return connection,
                 // The peer counts as reachable while the senders use the old connection.
                 Err(_) if self.link.session().is_some() => {}
                 Err(error) => self.observe.lock()(Event::DialFailed(&error)),
             }
+            failed.notify_one();
         }
     }
 }

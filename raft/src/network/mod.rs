@@ -5,7 +5,8 @@
 //! A member opens one connection to a peer for each purpose, so that a large snapshot or a full append
 //! pipeline never delays a heartbeat. Those for appends, heartbeats, forwarding and reports are standing
 //! connections: `link.rs` lists them, `keeper.rs` holds each open, `session.rs` is its dialing end and
-//! `inbound.rs` its accepting end. The RPCs are in `replication/`, `forward/` and `peer_service/`, and
+//! `inbound.rs` its accepting end. `sources.rs` finds a peer whose host name leads to an outdated address.
+//! The RPCs are in `replication/`, `forward/` and `peer_service/`, and
 //! `docs/internals/peer-protocol.md` describes the protocol.
 
 pub(crate) mod bulletin;
@@ -19,4 +20,5 @@ pub(crate) mod link;
 mod offload;
 pub(crate) mod peer_status;
 pub(crate) mod session;
+pub(crate) mod sources;
 pub mod transport;

@@ -2,6 +2,7 @@
 //! its own network.
 
 use std::io;
+use std::net::IpAddr;
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -11,11 +12,27 @@ use tokio::net::{TcpListener, TcpStream};
 pub type Reader = Box<dyn AsyncRead + Send + Sync + Unpin>;
 /// The writing half of a connection.
 pub type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
+/// Both halves of a connection.
+pub type Halves = (Reader, Writer);
 
 /// Opens and accepts peer connections.
 pub trait Transport: Send + Sync + 'static {
     /// Connects to the host and port of a peer URL such as `http://10.0.0.1:2380`.
     fn connect<'a>(&'a self, url: &'a str) -> BoxFuture<'a, io::Result<(Reader, Writer)>>;
+    /// Like [`Self::connect`], but connects to `address` instead of resolving the URL's host name. The peer
+    /// must still have a certificate for that name.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::Unsupported`] if the URL has no host name, or if this transport cannot do that, which
+    /// is the default. [`io::ErrorKind::InvalidData`] if the TLS handshake fails.
+    fn connect_at<'a>(
+        &'a self,
+        url: &'a str,
+        address: IpAddr,
+    ) -> BoxFuture<'a, io::Result<(Reader, Writer)>> {
+        let _ = (url, address);
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
     /// Listens on `host:port`.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 }
@@ -24,6 +41,11 @@ pub trait Transport: Send + Sync + 'static {
 pub trait Listener: Send + 'static {
     /// Waits for the next connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>>;
+    /// Like [`Self::accept`], and also returns the address from which the connection comes. By default that
+    /// is unknown.
+    fn accept_with_source(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
+        Box::pin(async { Ok((self.accept().await?, None)) })
+    }
 }
 
 /// Unencrypted TCP with `TCP_NODELAY`.

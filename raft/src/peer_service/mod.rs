@@ -15,6 +15,7 @@ mod snapshot;
 pub(crate) mod validate;
 
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -86,11 +87,11 @@ impl PeerService {
     /// Accepts connections and spawns a task for each, until the node stops.
     pub(crate) async fn listen(self: Arc<Self>, mut listener: Box<dyn Listener>, tasks: Tasks) {
         loop {
-            match listener.accept().await {
-                Ok((reader, writer)) => {
+            match listener.accept_with_source().await {
+                Ok(((reader, writer), source)) => {
                     let service = self.clone();
                     tasks.spawn(async move {
-                        if let Err(error) = service.serve(reader, writer).await {
+                        if let Err(error) = service.serve(reader, writer, source).await {
                             tracing::debug!(%error, "peer connection ended");
                         }
                     });
@@ -103,7 +104,7 @@ impl PeerService {
         }
     }
 
-    async fn serve(&self, reader: Reader, writer: Writer) -> io::Result<()> {
+    async fn serve(&self, reader: Reader, writer: Writer, source: Option<IpAddr>) -> io::Result<()> {
         let began = Instant::now();
         let mut reader = FrameReader::new(reader);
         let mut writer = FrameWriter::new(writer);
@@ -121,10 +122,19 @@ impl PeerService {
             feature_level_max: FeatureLevel::MAX.number(),
             ..peer::HelloExtension::default()
         };
-        let refusal = self
-            .admit(&hello, &extension, extras.history, began, &mut own)
-            .await
-            .err();
+        // A peer that has guessed this address wrongly must leave no trace here. In particular, Bitnami's
+        // start script would take the usual warning about the member ID to mean that this member was
+        // replaced.
+        let is_wrong_guess =
+            extras.is_guess && (hello.cluster_id, hello.to) != (self.context.cluster_id, self.context.id);
+        let refusal = if is_wrong_guess {
+            Some("this address belongs to another member".to_owned())
+        } else {
+            (self
+                .admit(&hello, &extension, extras.history, began, &mut own)
+                .await)
+                .err()
+        };
         let answer = peer::Hello {
             cluster_id: self.context.cluster_id,
             from: self.context.id,
@@ -133,8 +143,17 @@ impl PeerService {
             purpose: hello.purpose,
             refusal: refusal.clone().unwrap_or_default(),
         };
-        put_hello(&mut writer, &answer, &own, self.context.history_for(hello.from));
+        put_hello(
+            &mut writer,
+            &answer,
+            &own,
+            self.context.history_for(hello.from),
+            false,
+        );
         writer.flush_within(self.context.reply_timeout).await?;
+        if is_wrong_guess {
+            return Ok(());
+        }
         if let Some(refusal) = refusal {
             kelson_storage::cover!("peer_refused");
             let remote_peer = self.context.directory.label(hello.from);
@@ -154,6 +173,10 @@ impl PeerService {
         let (from, purpose) = (hello.from, hello.purpose);
         let purpose = Purpose::of(purpose)
             .ok_or_else(|| invalid(format!("connection for unknown purpose {purpose}")))?;
+        // The peer's URL may lead to an outdated address. A joining member has no ID yet.
+        let is_identified = purpose != Purpose::Join;
+        let _source =
+            source.and_then(|address| is_identified.then(|| self.context.sources.add(from, address)));
         let standing = |reader, writer| {
             self.context.links.redial(from);
             Inbound::new(reader, writer, ticks)

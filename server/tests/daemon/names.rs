@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use kelson_launcher::skip;
+use kelson_launcher::{eventually, skip};
 use rcgen::SanType;
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
@@ -284,4 +284,129 @@ async fn members_dial_and_listen_on_link_local_addresses() {
         "--peer-auto-tls",
     ];
     host.start(2, &flags.map(String::from)).line(READY).await;
+}
+
+const BY_SOURCE: &str =
+    "reached remote peer at the address from which it has connected, because its URL failed or was slow";
+
+/// Two members with the same peer port, like pods. The hosts file stands for a DNS cache, which keeps the
+/// first address of `m1.test`.
+struct Pods {
+    host: Host,
+    /// The authority of the members' certificates, if they use TLS.
+    root: Option<Certificate>,
+}
+
+impl Pods {
+    /// Forms the cluster, and stops m1. Returns m0.
+    async fn without_m1(root: Option<Certificate>) -> Option<(Self, Daemon)> {
+        let host = Host::new("10.0.0.10 m0.test\n10.0.0.11 m1.test\n").await?;
+        let pods = Self { host, root };
+        let (mut m0, mut m1) = (
+            pods.start(0, "10.0.0.10", "m0.test"),
+            pods.start(1, "10.0.0.11", "m1.test"),
+        );
+        m0.line(READY).await;
+        m1.line(READY).await;
+        m1.stop().await;
+        Some((pods, m0))
+    }
+
+    /// Starts a member that listens at `address`, and has a certificate for `name`.
+    fn start(&self, number: u16, address: &str, name: &str) -> Daemon {
+        let scheme = if self.root.is_some() { "https" } else { "http" };
+        let url = |host: &str| format!("{scheme}://{host}:2380");
+        let mut flags = vec![
+            format!("--listen-peer-urls={}", url(address)),
+            format!(
+                "--initial-advertise-peer-urls={}",
+                url(&format!("m{number}.test"))
+            ),
+            format!("--initial-cluster=m0={},m1={}", url("m0.test"), url("m1.test")),
+            "--peer-skip-client-san-verification".to_owned(),
+        ];
+        if let Some(root) = &self.root {
+            let directory = self.host.scratch.path().join(format!("tls{number}"));
+            fs::create_dir_all(&directory).expect("writable");
+            let name = SanType::DnsName(name.try_into().expect("a name"));
+            let own = root.leaf(|params| params.subject_alt_names = vec![name]);
+            flags.extend(tls_flags(&directory, "peer-", &own, std::slice::from_ref(root)));
+        }
+        self.host.start(number, &flags)
+    }
+
+    /// Makes new connections to m0 come from `address`.
+    async fn dial_m0_from(&self, address: &str) {
+        let script = format!(
+            "ip address replace {address}/32 dev lo && ip route replace local 10.0.0.10 dev lo table local src {address}"
+        );
+        let status = self.host.command("sh").args(["-c", &script]).status().await;
+        assert!(status.expect("a shell").success());
+    }
+
+    /// Whether a put through m0, which needs both members, succeeds within `timeout`.
+    async fn takes_writes(&self, timeout: &str) -> bool {
+        let mut put = self.host.command(KELSON);
+        put.args([
+            "put",
+            "k",
+            "v",
+            "--endpoints=127.0.0.1:2370",
+            "--command-timeout",
+            timeout,
+        ]);
+        put.output().await.expect("to run").status.success()
+    }
+}
+
+#[tokio::test]
+async fn a_member_at_a_new_address_is_reached_although_its_name_is_outdated() {
+    for root in [None, Some(Certificate::root("root", sound))] {
+        let Some((pods, mut m0)) = Pods::without_m1(root).await else {
+            return;
+        };
+        // The second move shows that the first new address is not kept.
+        for address in ["10.0.0.21", "10.0.0.31"] {
+            pods.dial_m0_from(address).await;
+            let m1 = pods.start(1, address, "m1.test");
+            while m0.line(BY_SOURCE).await["address"] != address {}
+            eventually("a write", async || pods.takes_writes("5s").await).await;
+            m1.stop().await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_source_address_needs_the_certificate_of_the_peers_name() {
+    let Some((pods, m0)) = Pods::without_m1(Some(Certificate::root("root", sound))).await else {
+        return;
+    };
+    pods.dial_m0_from("10.0.0.21").await;
+    let mut m1 = pods.start(1, "10.0.0.21", "other.test");
+    m1.line("rejected connection on peer endpoint").await;
+    assert!(!pods.takes_writes("2s").await);
+    assert!(
+        m0.stop()
+            .await
+            .iter()
+            .all(|line| line["msg"] != BY_SOURCE || line["address"] != "10.0.0.21")
+    );
+}
+
+/// Behind a sidecar proxy, every connection seems to come from the member's own address.
+#[tokio::test]
+async fn a_source_address_that_leads_to_another_member_changes_nothing() {
+    let Some((pods, m0)) = Pods::without_m1(None).await else {
+        return;
+    };
+    pods.dial_m0_from("10.0.0.10").await;
+    let mut m1 = pods.start(1, "10.0.0.21", "m1.test");
+    m1.line("established TCP streaming connection with remote peer")
+        .await;
+    assert!(!pods.takes_writes("2s").await);
+    pods.host.add_hosts("10.0.0.21 m1.test\n");
+    eventually("a write", async || pods.takes_writes("5s").await).await;
+    let log = m0.stop().await;
+    let is_about_guess = |line: &&serde_json::Value| line.to_string().contains("mismatch");
+    assert_eq!(log.iter().find(is_about_guess), None);
 }

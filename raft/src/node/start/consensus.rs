@@ -21,6 +21,7 @@ use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::network::connection::PeerContext;
 use crate::network::directory::Directory;
+use crate::network::sources::Sources;
 use crate::node::core::{raft_config, watch_core};
 use crate::node::gossip::Gossip;
 use crate::node::recovery::unusable;
@@ -230,6 +231,7 @@ fn peer_context(
         directory,
         links: Default::default(),
         started: tokio::time::Instant::now(),
+        sources: Sources::default(),
         redial_after: config.election_timeout / 2,
         dial_timeout: 3 * config.election_timeout + DIAL_EXTRA,
         hello_timeout: config.election_timeout + DIAL_EXTRA,

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kelson_raft::network::transport::{Listener, Reader, Transport, Writer};
+use kelson_raft::network::transport::{Halves, Listener, Reader, Transport, Writer};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls_pki_types::ServerName;
@@ -188,30 +188,51 @@ fn client_config(
     Ok(Trusting { config, bundle })
 }
 
+impl PeerTransport {
+    /// Connects to the socket of `destination`, and verifies the peer's certificate against the name in
+    /// `url`.
+    async fn connect_to(&self, url: &Url, destination: &Url) -> io::Result<Halves> {
+        let socket = if url.is_tcp() {
+            Socket::Tcp(socket::dial(destination.authority(), self.source).await?)
+        } else {
+            Socket::Unix(UnixStream::connect(destination.authority()).await?)
+        };
+        if !url.is_tls() {
+            return Ok(halves(socket));
+        }
+        let connector = TlsConnector::from(self.dialing.current().config.clone());
+        let name = server_name(url)?;
+        let stream = connector
+            .connect(name.clone(), socket)
+            .await
+            .map_err(in_plain_words)?;
+        let peer = Presented::new(stream.get_ref().1.peer_certificates(), Some(name));
+        let (reader, writer) = tokio::io::split(stream);
+        Ok((self.trust.guard(Box::new(reader), peer), Box::new(writer)))
+    }
+}
+
+fn parse_url(url: &str) -> io::Result<Url> {
+    Url::parse(url).map_err(|cause| io::Error::new(io::ErrorKind::InvalidInput, cause))
+}
+
 impl Transport for PeerTransport {
-    fn connect<'a>(&'a self, url: &'a str) -> BoxFuture<'a, io::Result<(Reader, Writer)>> {
+    fn connect<'a>(&'a self, url: &'a str) -> BoxFuture<'a, io::Result<Halves>> {
         Box::pin(async move {
-            let url = Url::parse(url).map_err(|cause| io::Error::new(io::ErrorKind::InvalidInput, cause))?;
-            let socket = if url.is_tcp() {
-                Socket::Tcp(socket::dial(url.authority(), self.source).await?)
-            } else {
-                Socket::Unix(UnixStream::connect(url.authority()).await?)
-            };
-            if !url.is_tls() {
-                return Ok(halves(socket));
+            let url = parse_url(url)?;
+            self.connect_to(&url, &url).await
+        })
+    }
+
+    fn connect_at<'a>(&'a self, url: &'a str, address: IpAddr) -> BoxFuture<'a, io::Result<Halves>> {
+        Box::pin(async move {
+            let url = parse_url(url)?;
+            // An IP address in a URL cannot be outdated by a DNS cache.
+            if !url.is_tcp() || url.host_without_zone().parse::<IpAddr>().is_ok() {
+                return Err(io::ErrorKind::Unsupported.into());
             }
-            let connector = TlsConnector::from(self.dialing.current().config.clone());
-            let name = server_name(&url)?;
-            let stream = connector
-                .connect(name.clone(), socket)
+            self.connect_to(&url, &url.with_host(address.to_canonical()))
                 .await
-                .map_err(in_plain_words)?;
-            let peer = Presented::new(stream.get_ref().1.peer_certificates(), Some(name));
-            let (reader, writer) = tokio::io::split(stream);
-            Ok((
-                self.trust.guard(Box::new(reader), peer),
-                Box::new(writer) as Writer,
-            ))
         })
     }
 
@@ -240,11 +261,15 @@ impl Transport for PeerTransport {
 struct ClearListener(PeerListener);
 
 impl Listener for ClearListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Halves>> {
+        Box::pin(async move { Ok(self.accept_with_source().await?.0) })
+    }
+
+    fn accept_with_source(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
         Box::pin(async move {
             let connection = self.0.accept().await;
             let (reader, writer) = halves(connection.stream);
-            Ok(connection.slot.attach(reader, writer))
+            Ok((connection.slot.attach(reader, writer), connection.remote))
         })
     }
 }
@@ -255,20 +280,32 @@ struct SecureListener {
     site: Arc<PeerSite>,
     trust: PeerTrust,
     /// Each holds a slot of the peer pool, which bounds their number.
-    handshakes: JoinSet<Option<(TlsStream<Socket>, Arc<Slot>)>>,
+    handshakes: JoinSet<Option<Secured>>,
+}
+
+/// An accepted connection whose TLS handshake has completed.
+struct Secured {
+    stream: TlsStream<Socket>,
+    remote: Option<IpAddr>,
+    slot: Arc<Slot>,
 }
 
 impl Listener for SecureListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Halves>> {
+        Box::pin(async move { Ok(self.accept_with_source().await?.0) })
+    }
+
+    fn accept_with_source(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
         Box::pin(async move {
             loop {
                 tokio::select! {
                     biased;
                     Some(shaken) = self.handshakes.join_next() => {
-                        if let Ok(Some((stream, slot))) = shaken {
+                        if let Ok(Some(Secured { stream, remote, slot })) = shaken {
                             let peer = Presented::new(stream.get_ref().1.peer_certificates(), None);
                             let (reader, writer) = tokio::io::split(stream);
-                            return Ok(slot.attach(self.trust.guard(Box::new(reader), peer), writer));
+                            let reader = self.trust.guard(Box::new(reader), peer);
+                            return Ok((slot.attach(reader, writer), remote));
                         }
                     }
                     connection = self.socket.accept() => {
@@ -284,13 +321,17 @@ impl PeerSite {
     async fn handshake_unless_evicted(
         self: Arc<Self>,
         PeerConnection { stream, remote, slot }: PeerConnection,
-    ) -> Option<(TlsStream<Socket>, Arc<Slot>)> {
+    ) -> Option<Secured> {
         let stream = tokio::select! {
             biased;
             () = slot.evicted() => None,
             stream = self.handshake(stream, remote) => stream,
         };
-        Some((stream?, slot))
+        Some(Secured {
+            stream: stream?,
+            remote,
+            slot,
+        })
     }
 
     async fn handshake(&self, stream: Socket, remote: Option<IpAddr>) -> Option<TlsStream<Socket>> {

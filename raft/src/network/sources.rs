@@ -1,0 +1,147 @@
+//! [`Sources`]: the addresses from which peers have connected. They reach a peer whose host name does not.
+//!
+//! A replaced Kubernetes pod keeps its name and gets a new address. It can dial its peers at once, but their
+//! DNS caches return the old address for up to 30 s. A leader replicates only over connections that it has
+//! dialed, so the pod would stay out of the quorum for that long.
+//!
+//! So while a peer's URLs fail, `keeper.rs` also dials the address from which that peer is connected, with
+//! the port and the TLS name of its URL. Behind NAT or a proxy, that address leads nowhere, to another
+//! member, or back to this member. Therefore an address starts out as a guess, which one dial at a time
+//! tries:
+//!
+//! ```text
+//!          the peer responds
+//! Guess ───────────────────────> Confirmed    every connection to the peer may use the address
+//!   │      something else responds
+//!   └──────────────────────────> Wrong        the address is not dialed again
+//! ```
+//!
+//! An address is forgotten, along with that verdict, when the peer's last connection from it closes.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// What the dials to a [`Source`] have shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// Nothing has responded at the address yet.
+    Guess,
+    /// The peer has responded.
+    Confirmed,
+    /// Another member or another program has responded, or none of the peer's URLs has a host name.
+    Wrong,
+}
+
+/// An address from which a peer is connected.
+pub(crate) struct Source {
+    peer: u64,
+    pub(super) address: IpAddr,
+    verdict: Mutex<Verdict>,
+    /// Held by the one dial that tries a guess, so that a wrong address gets one connection instead of one
+    /// for each purpose.
+    pub(super) trial: tokio::sync::Mutex<()>,
+}
+
+impl Source {
+    pub(super) fn verdict(&self) -> Verdict {
+        *self.verdict.lock()
+    }
+
+    /// Replaces the verdict, and returns the previous one.
+    pub(super) fn set_verdict(&self, verdict: Verdict) -> Verdict {
+        std::mem::replace(&mut self.verdict.lock(), verdict)
+    }
+}
+
+/// The source addresses of the accepted connections, oldest first. The listener's limit on
+/// connections bounds their number.
+#[derive(Default)]
+pub(crate) struct Sources(watch::Sender<Vec<Weak<Source>>>);
+
+impl Sources {
+    /// Records that `peer` is connected from `address`, until the returned value is dropped. The connection
+    /// must have passed all checks of the handshake.
+    pub(crate) fn add(&self, peer: u64, address: IpAddr) -> Arc<Source> {
+        let mut added = Arc::new(Source {
+            peer,
+            address,
+            verdict: Mutex::new(Verdict::Guess),
+            trial: tokio::sync::Mutex::default(),
+        });
+        self.0.send_if_modified(|sources| {
+            let mut open: Vec<_> = sources.iter().filter_map(Weak::upgrade).collect();
+            let previous = open.iter().rfind(|source| source.peer == peer).cloned();
+            if let Some(at) = (open.iter()).position(|known| (known.peer, known.address) == (peer, address)) {
+                added = open.remove(at);
+            }
+            *sources = open.iter().chain([&added]).map(Arc::downgrade).collect();
+            previous.is_none_or(|previous| previous.address != address)
+        });
+        added
+    }
+
+    /// Returns the address from which `peer` has connected most recently, unless it has proved wrong. Older
+    /// addresses are ignored, because the connections of a deleted pod can stay open until they time out.
+    pub(super) fn newest(&self, peer: u64) -> Option<Arc<Source>> {
+        let sources = self.0.borrow();
+        let newest = (sources.iter().rev().filter_map(Weak::upgrade)).find(|source| source.peer == peer)?;
+        (newest.verdict() != Verdict::Wrong).then_some(newest)
+    }
+
+    /// Waits until [`Self::newest`] has an address for `peer` other than `known`, and returns it.
+    pub(super) async fn next(&self, peer: u64, known: Option<IpAddr>) -> Arc<Source> {
+        let mut changes = self.0.subscribe();
+        loop {
+            if let Some(source) = self.newest(peer).filter(|source| Some(source.address) != known) {
+                return source;
+            }
+            // The sender is a field of `self`, so the channel stays open.
+            drop(changes.changed().await);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn address(last: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, last])
+    }
+
+    fn newest(sources: &Sources, peer: u64) -> Option<IpAddr> {
+        sources.newest(peer).map(|source| source.address)
+    }
+
+    #[test]
+    fn a_new_address_replaces_one_whose_connections_are_still_open() {
+        let sources = Sources::default();
+        let _stale = sources.add(1, address(1));
+        let mut moved = std::pin::pin!(sources.next(1, Some(address(1))));
+        let _other_peer = sources.add(2, address(2));
+        assert!(moved.as_mut().now_or_never().is_none());
+        let _fresh = sources.add(1, address(11));
+        assert_eq!(moved.now_or_never().unwrap().address, address(11));
+        assert_eq!(newest(&sources, 2), Some(address(2)));
+    }
+
+    #[test]
+    fn a_wrong_address_is_remembered_until_its_last_connection_closes() {
+        let sources = Sources::default();
+        let first = sources.add(1, address(1));
+        first.set_verdict(Verdict::Wrong);
+        let second = sources.add(1, address(1));
+        drop(first);
+        assert_eq!(newest(&sources, 1), None);
+        drop(second);
+        let third = sources.add(1, address(1));
+        assert_eq!(newest(&sources, 1), Some(address(1)));
+        drop(third);
+        assert_eq!(newest(&sources, 1), None);
+    }
+}
