@@ -57,15 +57,20 @@ impl Failure {
         (self.code == Code::Unauthenticated.number()).then_some(&self.message)
     }
 
-    /// The body of a failed unary call.
+    /// The body of a failed unary call. Up to release 3.5, etcd repeats the message in `error`, and clients
+    /// such as etcd3-py and Patroni before 4.1.1 read only that field.
     pub(crate) fn to_json(&self) -> String {
         let message = serde_json::Value::from(self.message.as_str());
-        format!(r#"{{"code":{},"message":{message}}}"#, self.code)
+        format!(
+            r#"{{"error":{message},"code":{},"message":{message}}}"#,
+            self.code
+        )
     }
 
     /// The last line of a failed stream.
     pub(crate) fn to_line(&self) -> String {
-        format!("{{\"error\":{}}}\n", self.to_json())
+        let message = serde_json::Value::from(self.message.as_str());
+        format!("{{\"error\":{{\"code\":{},\"message\":{message}}}}}\n", self.code)
     }
 }
 
@@ -78,7 +83,15 @@ mod tests {
         let error = ClientError::other(Code::NotFound, "100%41 \"é\"\r\n");
         let response = crate::rpc::grpc::encode::failure(&error);
         let failure = Failure::status_in(response.headers()).unwrap().unwrap_err();
-        assert_eq!(failure.to_json(), r#"{"code":5,"message":"100%41 \"é\"\r\n"}"#);
+        let text = r#""100%41 \"é\"\r\n""#;
+        assert_eq!(
+            failure.to_json(),
+            format!(r#"{{"error":{text},"code":5,"message":{text}}}"#)
+        );
+        assert_eq!(
+            failure.to_line().trim_end(),
+            format!(r#"{{"error":{{"code":5,"message":{text}}}}}"#)
+        );
         assert_eq!(failure.http_status(), StatusCode::NOT_FOUND);
     }
 }

@@ -11,12 +11,14 @@
 //! | `requests.rs`, `responses.rs` | JSON to gRPC messages, and back, as they arrive |
 //! | `json/` | protobuf's JSON mapping, without I/O |
 //! | `plain.rs`, `websocket.rs` | the two transports |
+//! | `outbox.rs` | large WebSocket frames, without a copy |
 //! | `failure.rs` | errors as JSON, and their HTTP status codes |
 
 mod call;
 mod failure;
 mod json;
 mod metadata;
+mod outbox;
 mod plain;
 mod requests;
 mod responses;

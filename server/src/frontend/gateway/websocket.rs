@@ -3,6 +3,10 @@
 //! The client's messages are concatenated like the lines of a request body. Browsers cannot set
 //! `Authorization`, so a token may also come as the subprotocols `Bearer, <token>` or as the cookie `token`,
 //! as in etcd.
+//!
+//! Each message is sent as one frame, as etcd does, because some clients parse each frame by itself and drop
+//! what is not a whole JSON text. A frame begins with its length, so a long result must be collected in
+//! memory first. Only if the response budget has no room for that is the result split into several frames.
 
 use std::time::Duration;
 
@@ -18,32 +22,32 @@ use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::Frame;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::call::Call;
 use super::json::schema::Rpc;
+use super::outbox::{Connection, Outbox};
 use super::requests::Input;
+use super::responses::Piece;
 use super::{Gateway, GatewayBody, Session, boxed};
 use crate::frontend::http::plain_text;
+use crate::rpc::response_budget::{Reservation, ResponseBudget};
 
 /// What the server appends to the client's key before hashing it (section 1.3).
 const HANDSHAKE_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The read buffer of a socket, in bytes. Most sockets are idle watches, and tungstenite's default is 128
 /// KiB.
 const READ_BUFFER_BYTES: usize = 8 * 1024;
-/// The longest frame that is sent, in bytes. tungstenite copies each frame into a buffer that never shrinks.
-const FRAME_BYTES_MAX: usize = 64 * 1024;
-/// The bound on that buffer, in bytes. Without one, pongs would fill the memory if a client pings and never
-/// reads.
-const WRITE_BUFFER_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
+/// The bound on tungstenite's write buffer, in bytes. Without one, pongs would fill the memory if a client
+/// pings and never reads.
+const WRITE_BUFFER_BYTES_MAX: usize = 128 * 1024;
 /// How long the closing handshake may take. Without it, unread input would reset the connection, and the
 /// client could lose the last results.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Socket = WebSocketStream<TokioIo<Upgraded>>;
+type Socket = WebSocketStream<Connection<TokioIo<Upgraded>>>;
 
 /// Whether a request asks for a WebSocket.
 pub(super) fn is_requested(headers: &HeaderMap) -> bool {
@@ -137,15 +141,27 @@ async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrad
         .max_write_buffer_size(WRITE_BUFFER_BYTES_MAX)
         .max_frame_size(Some(gateway.json_bytes_max))
         .max_message_size(Some(gateway.json_bytes_max));
-    let socket = Socket::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await;
+    let outbox = Outbox::default();
+    let connection = Connection {
+        stream: TokioIo::new(connection),
+        outbox: outbox.clone(),
+    };
+    let socket = Socket::from_raw_socket(connection, Role::Server, Some(config)).await;
     let (mut sink, mut source) = socket.split();
     let (requests, mut received) = mpsc::channel(1);
     let input = futures::stream::poll_fn(move |cx| received.poll_recv(cx))
         .map(Ok)
         .boxed();
+    let results = Results {
+        sink: &mut sink,
+        outbox,
+        budget: &gateway.router.context().budget,
+        collected: Vec::new(),
+        is_partly_sent: false,
+    };
     let code = tokio::select! {
         biased;
-        code = respond(&gateway, rpc, &headers, input, &mut sink) => code.unwrap_or(CloseCode::Error),
+        code = respond(&gateway, rpc, &headers, input, results) => code.unwrap_or(CloseCode::Error),
         code = read(&mut source, &requests) => code,
     };
     let closing = async {
@@ -191,7 +207,7 @@ async fn respond(
     rpc: &'static Rpc,
     headers: &HeaderMap,
     input: Input,
-    sink: &mut SplitSink<Socket, Message>,
+    mut results: Results<'_>,
 ) -> Result<CloseCode, Error> {
     // A shutdown does not wait for a socket without a request.
     let (first, input) = match gateway.drain.run_until_cancelled(input.into_future()).await {
@@ -200,43 +216,73 @@ async fn respond(
     };
     let input = futures::stream::iter(first).chain(input).boxed();
     let error = match Call::start(gateway, rpc, headers, input).await {
-        Ok(mut call) => {
-            let mut is_between_messages = true;
-            loop {
-                match call.next().await {
-                    Ok(Some(piece)) => {
-                        send(sink, piece.json, is_between_messages, piece.is_last).await?;
-                        is_between_messages = piece.is_last;
-                    }
-                    Ok(None) => return Ok(CloseCode::Normal),
-                    Err(_) if !is_between_messages => return Ok(CloseCode::Error),
-                    Err(failure) if rpc.streams_responses => break failure.to_line(),
-                    Err(failure) => break failure.to_json(),
-                }
+        Ok(mut call) => loop {
+            match call.next().await {
+                Ok(Some(piece)) => results.add(piece).await?,
+                Ok(None) => return Ok(CloseCode::Normal),
+                Err(_) if results.is_partly_sent => return Ok(CloseCode::Error),
+                Err(failure) if rpc.streams_responses => break failure.to_line(),
+                Err(failure) => break failure.to_json(),
             }
-        }
+        },
         Err(failure) => failure.to_json(),
     };
-    send(sink, error.into(), true, true).await?;
+    results.collected.clear();
+    let json = error.into();
+    results.add(Piece { json, is_last: true }).await?;
     Ok(CloseCode::Normal)
 }
 
-/// Sends a part of a text message, without the newline that ends a line of a stream.
-async fn send(
-    sink: &mut SplitSink<Socket, Message>,
-    mut json: Bytes,
-    is_first: bool,
-    is_last: bool,
-) -> Result<(), Error> {
-    if json.ends_with(b"\n") {
-        json.truncate(json.len() - 1);
+/// Turns the pieces of results into text frames.
+struct Results<'a> {
+    sink: &'a mut SplitSink<Socket, Message>,
+    outbox: Outbox,
+    budget: &'a ResponseBudget,
+    /// The pieces of the current result that have not been sent.
+    collected: Vec<Bytes>,
+    /// Whether a frame with the beginning of the current result has been sent.
+    is_partly_sent: bool,
+}
+
+impl Results<'_> {
+    /// Collects `piece`, or sends it together with the collected ones.
+    async fn add(&mut self, Piece { mut json, is_last }: Piece) -> Result<(), Error> {
+        if !is_last
+            && !self.is_partly_sent
+            && let Some(reservation) = self.budget.try_reserve_spare(json.len())
+        {
+            // The copy releases the gRPC frame behind `json`, for which the next one may be waiting.
+            self.collected.push(Bytes::from_owner(Collected {
+                json: json.to_vec(),
+                _reservation: reservation,
+            }));
+            return Ok(());
+        }
+        // A newline ends each line of a stream, and is not part of the message.
+        if json.ends_with(b"\n") {
+            json.truncate(json.len() - 1);
+        }
+        self.collected.push(json);
+        let kind = if self.is_partly_sent {
+            Data::Continue
+        } else {
+            Data::Text
+        };
+        self.is_partly_sent = !is_last;
+        self.sink.flush().await?;
+        (self.outbox).push_frame(kind, is_last, std::mem::take(&mut self.collected));
+        self.sink.flush().await
     }
-    let mut kind = if is_first { Data::Text } else { Data::Continue };
-    while !json.is_empty() {
-        let payload = json.split_to(json.len().min(FRAME_BYTES_MAX));
-        let frame = Frame::message(payload, OpCode::Data(kind), is_last && json.is_empty());
-        sink.send(Message::Frame(frame)).await?;
-        kind = Data::Continue;
+}
+
+/// A piece of a result, which counts against the response budget until it has been written.
+struct Collected {
+    json: Vec<u8>,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for Collected {
+    fn as_ref(&self) -> &[u8] {
+        &self.json
     }
-    Ok(())
 }

@@ -119,10 +119,23 @@ async fn run(cluster: &Cluster, paragraph: &[&str], variables: &mut BTreeMap<Str
     let masked: Vec<&str> = masked.split(' ').chain(ALWAYS_MASKED).collect();
     let body = body.iter().map(|line| match serde_json::from_str(line) {
         // Go's protobuf library varies between a space and a no-break space from build to build.
-        Ok(value) => format!("< {}", mask(value, &masked, &ignored)).replace('\u{a0}', " "),
+        Ok(value) => {
+            format!("< {}", mask(without_older_field(value), &masked, &ignored)).replace('\u{a0}', " ")
+        }
         Err(_) => format!("< {line}"),
     });
     [status].into_iter().chain(body).collect()
+}
+
+/// Checks and removes the field `error`, which Kelson adds to a failure for the clients of etcd 3.5.
+fn without_older_field(mut body: Value) -> Value {
+    if is_kelson()
+        && let Some(fields) = body.as_object_mut()
+        && fields.contains_key("code")
+    {
+        assert_eq!(fields.remove("error").as_ref(), fields.get("message"));
+    }
+    body
 }
 
 /// Replaces the values of the fields `names` with their types, removes the fields `ignored`, and sorts the

@@ -1,9 +1,10 @@
 //! The gateway over WebSocket.
 
 use futures::{SinkExt, StreamExt};
+use kelson_launcher::client::delete_between;
 use kelson_launcher::in_time;
 use serde_json::{Value, json};
-use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -53,6 +54,36 @@ impl Socket {
             Message::Text(text) if !text.ends_with('\n') => json(&text),
             other => panic!("not a line of JSON: {other:?}"),
         }
+    }
+
+    /// Reads the next text message from the socket's bytes. Returns the number of its frames, and its JSON.
+    async fn frames(&mut self) -> (usize, Value) {
+        let (stream, mut text) = (self.0.get_mut(), Vec::new());
+        for count in 1.. {
+            let [flags, length] = in_time("a frame", stream.read_u16())
+                .await
+                .expect("a header")
+                .to_be_bytes();
+            assert_eq!(
+                flags & 0x7f,
+                u8::from(count == 1),
+                "a text frame, and then continuations"
+            );
+            let length = match length {
+                126 => stream.read_u16().await.expect("a length").into(),
+                127 => stream.read_u64().await.expect("a length"),
+                short => short.into(),
+            };
+            stream
+                .take(length)
+                .read_to_end(&mut text)
+                .await
+                .expect("a payload");
+            if flags & 0x80 != 0 {
+                return (count, serde_json::from_slice(&text).expect("JSON"));
+            }
+        }
+        unreachable!("the loop has no end")
     }
 
     async fn exchange(&mut self, request: Value) -> Value {
@@ -119,8 +150,58 @@ async fn a_unary_call_sends_one_message_and_closes() {
     let (mut socket, _) = Socket::open(&cluster, "/v3/kv/range", &[]).await;
     assert_eq!(
         socket.exchange(json!({})).await,
-        json!({"code": 3, "message": "etcdserver: key is not provided"})
+        json!({"error": "etcdserver: key is not provided", "code": 3, "message": "etcdserver: key is not provided"})
     );
+}
+
+/// Puts `count` values of 1 MB under the prefix `k`, and returns the request for all of them.
+async fn large_values(cluster: &Cluster, count: usize) -> Value {
+    for number in 0..count {
+        cluster
+            .client(0)
+            .put(&format!("k{number}"), &"v".repeat(1_000_000))
+            .await;
+    }
+    json!({"key": base64("k"), "range_end": base64("l")})
+}
+
+#[tokio::test]
+async fn a_result_of_any_size_is_one_frame() {
+    let cluster = Cluster::fresh(1, &[]).await;
+    let mut request = large_values(&cluster, 5).await;
+    request["prev_kv"] = true.into();
+    let (mut socket, _) = Socket::open(&cluster, "/v3/watch", &[]).await;
+    socket.exchange(json!({"create_request": request})).await;
+
+    cluster.client(0).put("kk", &"v".repeat(75_000)).await;
+    assert_eq!(socket.frames().await.0, 1);
+    // One revision with 6.7 MB of JSON, which the gateway converts in two pieces.
+    cluster
+        .client(0)
+        .delete_request(delete_between("k", "l"))
+        .await
+        .unwrap();
+    let (frames, result) = socket.frames().await;
+    assert_eq!(
+        (frames, result["result"]["events"].as_array().unwrap().len()),
+        (1, 6)
+    );
+}
+
+#[tokio::test]
+async fn a_result_is_split_only_if_the_response_budget_cannot_hold_it() {
+    if !Difference::UnaryOverWebSocket.applies() {
+        return;
+    }
+    for (budget, is_one_frame) in [(0, true), (16 << 20, false)] {
+        let cluster = Cluster::fresh(1, &[&format!("--response-memory-bytes={budget}")]).await;
+        let request = large_values(&cluster, 6).await;
+        let (mut socket, _) = Socket::open(&cluster, "/v3/kv/range", &[]).await;
+        socket.send(request.to_string()).await;
+        let (frames, result) = socket.frames().await;
+        assert_eq!(frames == 1, is_one_frame, "{frames} frames");
+        assert_eq!(result["kvs"].as_array().unwrap().len(), 6);
+    }
 }
 
 #[tokio::test]
