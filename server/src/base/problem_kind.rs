@@ -62,9 +62,7 @@ macro_rules! problem_kinds {
 }
 
 problem_kinds! {
-    UnableToServe: "unable_to_serve", Advice, Reported(
-        "Repair its links or its disk. Meanwhile, point other kinds of client at another member."
-    );
+    UnableToServe: "unable_to_serve", Advice, ByCase;
     NoLeader: "no_leader", Critical, ByCase;
     Alarm: "alarm", Critical, OfDoctor(
         "Remove the cause, and then run `kelson alarm disarm`. Replace a member whose data is corrupt."
@@ -102,6 +100,9 @@ problem_kinds! {
          meanwhile."
     );
     Unreachable: "unreachable", Fault, ByCase;
+    QuorumAtRisk: "quorum_at_risk", Advice, Reported(
+        "Bring the unreachable voters back before you restart or upgrade any other voter."
+    );
     Lag: "lag", Fault, OfDoctor(
         "Check its disk, its CPU and its link to the leader."
     );

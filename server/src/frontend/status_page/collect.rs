@@ -12,7 +12,7 @@ use kelson_storage::command::AlarmKind;
 use super::breakdown::breakdown;
 use super::history::History;
 use super::report::{self, MEMBERS_MAX, Report, URLS_MAX, micros, millis};
-use super::{problems, restart, writes};
+use super::{problems, quorum, restart, writes};
 use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
 use crate::archive::member::Task;
@@ -161,8 +161,8 @@ pub(super) async fn report(
     }
     report.problems = problems::find(&report, status.leader != 0);
     problems::add_local(context, &mut report);
-    let unable = problems::of_service(context, &report.member_id);
-    report.problems.extend(unable);
+    let of_quorum = quorum::problems(context, &report);
+    report.problems.extend(of_quorum);
     for flaw in certificates.flaws() {
         report.problems.push(restart::problem(&flaw, &report.member_id));
     }

@@ -17,6 +17,7 @@ mod breakdown;
 mod collect;
 mod history;
 pub(crate) mod problems;
+mod quorum;
 pub(crate) mod report;
 mod restart;
 pub(crate) mod units;

@@ -102,22 +102,6 @@ pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
     }
 }
 
-/// Returns the problem that this member, whose id is `member_id`, is unable to serve. It is not critical,
-/// because its cause is reported as a problem of its own.
-pub(super) fn of_service(context: &ServiceContext, member_id: &str) -> Option<Problem> {
-    let state = context.node.inability()?;
-    let effect = match context.shared.failover.is_enabled() {
-        true => "It sends etcd's Go client to other members.",
-        false => "Its clients wait until they time out.",
-    };
-    let text = format!(
-        "Unable to serve for {}, because {}. {effect}",
-        seconds(state.since.elapsed().as_secs()),
-        state.cause
-    );
-    Some(Problem::new(ProblemKind::UnableToServe, Some(member_id), text))
-}
-
 impl Problem {
     /// Returns a problem with the severity and the remedy of its `kind`. `member_id` is the member at fault.
     pub(super) fn new(kind: ProblemKind, member_id: Option<&str>, symptom: impl Into<String>) -> Self {
@@ -151,7 +135,7 @@ impl Problem {
         Self { is_critical, ..self }
     }
 
-    fn with_remedy(mut self, remedy: &str) -> Self {
+    pub(super) fn with_remedy(mut self, remedy: &str) -> Self {
         self.text = format!("{} {remedy}", self.text);
         self.parts.get_or_insert_default().remedy = Some(remedy.to_owned());
         self

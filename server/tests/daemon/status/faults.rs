@@ -527,3 +527,30 @@ async fn certificates_that_expire_soon_are_named_until_usable_replacements_are_l
         report_without(ports, "certificate").await;
     }
 }
+
+#[tokio::test]
+async fn the_last_spare_voter_is_missed_and_a_lost_quorum_is_not_blamed_on_the_survivor() {
+    let cluster = Cluster::start().await;
+    let survivor = cluster.ports[0];
+    report_when(survivor, "the reports of both peers, and no risk", |found| {
+        (0..3).all(|at| found["members"][at]["version"].is_string())
+            && problem(found, "quorum_at_risk", "").is_none()
+    })
+    .await;
+    cluster.daemons[2].signal(libc::SIGKILL);
+    report_with(survivor, "quorum_at_risk", "Only 2 of 3 voters", false).await;
+    cluster.daemons[1].signal(libc::SIGKILL);
+    let report = report_with(
+        survivor,
+        "unable_to_serve",
+        "Start the voters that are stopped",
+        false,
+    )
+    .await;
+    assert_eq!(problem(&report, "quorum_at_risk", ""), None);
+    let text = printed(survivor).await;
+    assert!(
+        !text.contains("Repair") && !text.contains("other member"),
+        "{text}"
+    );
+}

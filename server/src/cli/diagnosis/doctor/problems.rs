@@ -9,9 +9,10 @@ use crate::base::problem_kind::{ProblemKind, QUOTA_ALARM_REMEDY, Severity};
 use crate::frontend::status_page::report::{Problem, ProblemParts, Report};
 
 /// The kinds that only a comparison of the reports puts on the right member.
-const COMPARED: [ProblemKind; 3] = [
+const COMPARED: [ProblemKind; 4] = [
     ProblemKind::NoLeader,
     ProblemKind::Unreachable,
+    ProblemKind::QuorumAtRisk,
     ProblemKind::OneWayLink,
 ];
 
