@@ -9,6 +9,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
+use kelson_proto::health::HealthCheckRequest;
+use kelson_proto::health::health_client::HealthClient;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
@@ -149,11 +151,14 @@ async fn rank(client: &Client, preference: Preference) -> Result<Rank, Status> {
     let status = match probe(client).await {
         Ok(status) => status,
         Err(refusal) if is_no_leader(&refusal) => return Ok(Rank::Leaderless),
+        Err(refusal) if is_learners_refusal(&refusal) => return Ok(Rank::Learner),
         Err(refusal) if is_from_member(&refusal) => return Ok(Rank::Refusing),
         Err(failure) => return Err(failure),
     };
     let is_suitable = match (preference, status) {
         (Preference::FirstListed, _) => true,
+        // A learner would have refused the probe of a client that has yet to log in.
+        (_, None) if has_password(client) => true,
         (_, Some(status)) if !status.is_learner => true,
         (Preference::FastestVoter, Some(_)) => false,
         // Either auth hides the role, or the learner may be a replica, which serves all calls.
@@ -168,7 +173,17 @@ async fn rank(client: &Client, preference: Preference) -> Result<Rank, Status> {
 
 /// Returns the status of the member of `client`, or `None` if auth hides it. Fails if the member has no
 /// leader, which a member checks before it checks the user.
+///
+/// A client with a password has not logged in at this point, so the member would refuse its Status call and
+/// record a denial in the audit log. Such a client calls gRPC's health check instead, which needs no user.
 pub(super) async fn probe(client: &Client) -> Result<Option<StatusResponse>, Status> {
+    if has_password(client) {
+        let request = requiring_leader(Request::new(HealthCheckRequest::default()));
+        return HealthClient::new(client.channel())
+            .check(request)
+            .await
+            .map(|_| None);
+    }
     let request = requiring_leader(client.request(StatusRequest {}));
     match client.maintenance().status(request).await {
         Ok(response) => Ok(Some(response.into_inner())),
@@ -179,8 +194,19 @@ pub(super) async fn probe(client: &Client) -> Result<Option<StatusResponse>, Sta
 
 /// Whether the member of `client` refuses calls because it is a learner. That refusal needs no login.
 async fn refuses_as_learner(client: &Client) -> bool {
-    let list = client.cluster().member_list(MemberListRequest::default()).await;
-    list.is_err_and(|status| status.message() == ClientError::NotSupportedForLearner.text())
+    let list = client
+        .cluster()
+        .member_list(client.request(MemberListRequest::default()))
+        .await;
+    list.is_err_and(|status| is_learners_refusal(&status))
+}
+
+fn is_learners_refusal(status: &Status) -> bool {
+    status.message() == ClientError::NotSupportedForLearner.text()
+}
+
+fn has_password(client: &Client) -> bool {
+    client.access.credentials.is_some()
 }
 
 /// Makes a member without a leader refuse `request`, and end its stream once it has lost the leader.
