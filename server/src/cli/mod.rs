@@ -27,13 +27,13 @@ use self::backup::{archive, snapshot};
 use self::client::{admin, keys};
 use self::common::arguments::{first_operand, without_password};
 use self::common::command::{Command, Takes};
-use self::common::completion;
 use self::common::output::{CommandError, print, say};
+use self::common::{completion, hint};
 use self::deployment::{cluster, handover, setup, shrink};
 use self::diagnosis::{doctor, status};
 use self::migration::{check_adoption, leave, shadow};
 use crate::base::key_text::printable;
-use crate::config::flags::{self, suggest, usage};
+use crate::config::flags::{self, usage};
 
 /// Exit code of a command line that cannot be read. Source: Go's `flag` package.
 const EXIT_SYNTAX: u8 = 2;
@@ -236,14 +236,13 @@ fn unknown(group: &Command, word: &str, flags: &[String]) -> CommandError {
             "`etcdctl {word}` does that, and works with Kelson; `kelson help` lists this program's commands"
         ));
     }
-    let names: Vec<_> = group.subcommands().iter().map(Command::word).collect();
-    let suggestion = match suggest::closest(word, &names) {
-        Some(name) => format!(" (did you mean {name}?)"),
+    let suggestion = match &hint::commands_for(group, word)[..] {
+        names @ [_, ..] => format!(" (did you mean {}?)", names.join(" or ")),
         // The word may be a password, as in `--user root secret`.
-        None if (flags.iter()).any(|flag| matches!(flag_name(flag), Some("user" | "password"))) => {
+        [] if (flags.iter()).any(|flag| matches!(flag_name(flag), Some("user" | "password"))) => {
             return CommandError::syntax("unknown command after the flags");
         }
-        None => String::new(),
+        [] => String::new(),
     };
     CommandError::Syntax(format!(
         "unknown command {:?}{suggestion}",

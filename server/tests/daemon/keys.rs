@@ -4,8 +4,10 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use kelson_launcher::client::put_leased;
+use kelson_launcher::client::{between, put_leased};
 use kelson_launcher::{Cluster, PATIENCE, Page, eventually, outcome};
+use kelson_proto::etcdserverpb::PutRequest;
+use kelson_proto::etcdserverpb::request_op::Request as Op;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
@@ -267,4 +269,79 @@ async fn a_wrong_scheme_or_ca_is_named() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn commands_with_the_right_password_leave_no_denial_in_the_audit_log() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (log, backup) = (scratch.path().join("audit.log"), scratch.path().join("backup.db"));
+    let cluster = cluster(3, &[&format!("--audit-log={}", log.display()), "--bcrypt-cost=4"]).await;
+    cluster.client(0).enable_auth("secret").await;
+    let endpoints = (0..3)
+        .map(|index| cluster.endpoint(index))
+        .collect::<Vec<_>>()
+        .join(",");
+    let variables = [
+        ("ETCDCTL_ENDPOINTS", endpoints.as_str()),
+        ("ETCDCTL_USER", "root:secret"),
+    ];
+    let save = format!("snapshot save {}", backup.display());
+    for line in [
+        "put a 1",
+        "get a",
+        "member list",
+        "endpoint status --cluster",
+        &save,
+        "lease grant 60",
+        "defrag",
+        "del last",
+    ] {
+        let ended = run(&Vec::from_iter(line.split(' ')), &variables).await;
+        assert_eq!(ended.code, Some(0), "{line}: {}", ended.stderr);
+    }
+    let read = || std::fs::read_to_string(&log).unwrap();
+    eventually("the last command's line", async || read().contains("DeleteRange")).await;
+    assert!(!read().contains("denied"), "{}", read());
+
+    run(&["get", "a"], &variables[..1]).await;
+    eventually("the denial of an anonymous command", async || {
+        read().contains("denied")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_listing_of_several_pages_in_protobuf_is_the_response_to_one_range() {
+    let cluster = cluster(1, &["--max-txn-ops=10000"]).await;
+    let put = |number| Op::RequestPut(put_leased(&format!("k{number}"), "v", 0));
+    cluster.client(0).run((0..3500).map(put).collect()).await.unwrap();
+    let mut get = command(&["get", "k", "l", "-w", "protobuf"].map(str::to_owned));
+    let printed = get
+        .env("ETCDCTL_ENDPOINTS", cluster.endpoint(0))
+        .output()
+        .await
+        .unwrap();
+    let response = cluster.client(0).range(between("k", "l")).await.unwrap();
+    assert!(printed.stdout == prost::Message::encode_to_vec(&response));
+}
+
+#[tokio::test]
+async fn the_previous_values_of_a_large_transaction_take_little_memory() {
+    const KEYS: usize = 12_000;
+    let cluster = cluster(1, &["--max-txn-ops=100000", "--election-timeout=10000"]).await;
+    let peak_after = async |prev_kv| {
+        let put = |number| {
+            Op::RequestPut(PutRequest {
+                prev_kv,
+                ..put_leased(&format!("k{number}"), "v", 0)
+            })
+        };
+        cluster.client(0).run((0..KEYS).map(put).collect()).await.unwrap();
+        cluster[0].process().unwrap().peak_resident_bytes()
+    };
+    let Some((before, after)) = peak_after(false).await.zip(peak_after(true).await) else {
+        return kelson_launcher::skip("the peak memory of a process");
+    };
+    // A copy of the index's path for each operation would take over 12 KB.
+    assert!(after - before < 6_000 * KEYS as u64, "{before} to {after} bytes");
 }

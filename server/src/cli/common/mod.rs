@@ -7,6 +7,7 @@ pub(super) mod command;
 pub(super) mod completion;
 pub(super) mod connection;
 pub(super) mod flag;
+pub(super) mod hint;
 pub(super) mod output;
 pub(super) mod progress;
 pub(super) mod prompt;

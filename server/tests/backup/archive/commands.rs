@@ -35,6 +35,18 @@ async fn a_moment_before_a_compaction_is_exported_by_its_time_or_revision() {
             end("DELETE", "delete")
         ]
     );
+    // An empty list says how far the archive reaches, unless `--until` lies within the archive.
+    for (until, names_end) in [("", true), ("--until=2020-01-01T00:00:00Z", false)] {
+        let mut history = archive.kelson();
+        history.args(["archive", "history", &archive.url, "--prefix=none"]);
+        let summary =
+            String::from_utf8(history.args(until.split_whitespace()).output().unwrap().stderr).unwrap();
+        assert_eq!(
+            summary.contains(&format!("the archive ends at revision {last} (")),
+            names_end,
+            "{summary}"
+        );
+    }
     let changes = archive.json("history --prefix odd");
     assert_eq!(
         [&changes[1]["previous_value"], &changes[2]["previous_value"]],

@@ -94,7 +94,19 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     if let Some(warning) = history.deletions.as_ref().and_then(Deletions::warning) {
         history.print_to_stderr(warning)?;
     }
-    history.print_to_stderr(&format!("changes listed: {}", history.changes))?;
+    // The newest changes reach the archive a few seconds late, so an empty list must not pass for proof that
+    // nothing has happened.
+    let ends = source.timelines().flat_map(Listing::ends);
+    let coverage = match ends.max_by_key(|end| end.time_ms) {
+        Some(end) if end.time_ms > *history.times.end() => String::new(),
+        Some(end) => format!(
+            "; the archive ends at revision {} ({}), and later changes are not in it yet",
+            end.revision,
+            time::format(end.time_ms)
+        ),
+        None => "; the archive holds no changes yet".to_owned(),
+    };
+    history.print_to_stderr(&format!("changes listed: {}{coverage}", history.changes))?;
     match history.unreadable_files {
         0 => Ok(()),
         files => Err(CommandError::Failed(format!(

@@ -17,7 +17,7 @@ use crate::config::flags::quantity;
 
 #[rustfmt::skip]
 const OUTPUT_FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
-    WRITE_OUT.help("Output format: simple, json or fields."),
+    WRITE_OUT.help("Output format: simple, json, fields or protobuf."),
     Flag::switch("hex", "false", r"Print each byte of a key or value as \xNN."),
 ]);
 

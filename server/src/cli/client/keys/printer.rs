@@ -1,4 +1,4 @@
-//! [`Printer`]: writes responses in etcdctl's formats `simple`, `json` and `fields`.
+//! [`Printer`]: writes responses in etcdctl's formats `simple`, `json`, `fields` and `protobuf`.
 //!
 //! A pipe or a file gets exactly etcdctl's bytes. On a terminal, nothing in a key or a value can act as a
 //! control sequence. A listing is written page by page, so its JSON is written here and not by a serializer.
@@ -7,7 +7,9 @@ use std::io::{self, IsTerminal, Write};
 
 use anyhow::Context;
 use bytes::Bytes;
-use kelson_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, ResponseHeader, WatchResponse};
+use kelson_proto::etcdserverpb::{
+    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, WatchResponse,
+};
 use kelson_proto::mvccpb::event::EventType;
 use kelson_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
@@ -24,6 +26,7 @@ pub(super) enum Format {
     Simple,
     Json,
     Fields,
+    Protobuf,
 }
 
 /// Writes the responses of one command.
@@ -49,10 +52,11 @@ impl<'a> Printer<'a> {
     /// Reads `--write-out` and `--hex`. `output` leads to standard output.
     pub(super) fn new(arguments: &Arguments, output: &'a mut dyn Write) -> Result<Self, CommandError> {
         Ok(Self {
-            format: match arguments.choice("write-out", &["simple", "json", "fields"])? {
+            format: match arguments.choice("write-out", &["simple", "json", "fields", "protobuf"])? {
                 "simple" => Format::Simple,
                 "json" => Format::Json,
-                _ => Format::Fields,
+                "fields" => Format::Fields,
+                _ => Format::Protobuf,
             },
             omits_keys: false,
             is_hex: arguments.is_set("hex")?,
@@ -63,6 +67,9 @@ impl<'a> Printer<'a> {
     }
 
     pub(super) fn put(&mut self, response: &PutResponse) -> Written {
+        if self.format == Format::Protobuf {
+            return self.encoded(response);
+        }
         self.begin(response.header.as_ref())?;
         if self.format == Format::Simple {
             writeln!(self.output, "OK")?;
@@ -77,11 +84,14 @@ impl<'a> Printer<'a> {
     }
 
     pub(super) fn delete(&mut self, response: &DeleteRangeResponse) -> Written {
+        if self.format == Format::Protobuf {
+            return self.encoded(response);
+        }
         self.begin(response.header.as_ref())?;
         match (self.format, response.deleted) {
             (Format::Simple, count) => writeln!(self.output, "{count}")?,
             (Format::Fields, count) => writeln!(self.output, "\"Deleted\" : {count}")?,
-            (Format::Json, 0) => {}
+            (Format::Json, 0) | (Format::Protobuf, _) => {}
             (Format::Json, count) => write!(self.output, r#","deleted":{count}"#)?,
         }
         self.records("prev_kvs", "Prev", &response.prev_kvs)?;
@@ -94,6 +104,10 @@ impl<'a> Printer<'a> {
         let header = header.copied().unwrap_or_default();
         match self.format {
             Format::Simple => {}
+            Format::Protobuf => self.encoded(&RangeResponse {
+                header: Some(header),
+                ..RangeResponse::default()
+            })?,
             Format::Json => write!(self.output, r#"{{"header":{}"#, json::header(&header))?,
             Format::Fields => {
                 for line in &Fields::new(self.is_hex).header(Some(header)).lines {
@@ -105,7 +119,13 @@ impl<'a> Printer<'a> {
     }
 
     pub(super) fn page(&mut self, records: &[Bytes]) -> Written {
-        self.records("kvs", "", records)
+        match self.format {
+            Format::Protobuf => self.encoded(&RangeResponse {
+                kvs: records.to_vec(),
+                ..RangeResponse::default()
+            }),
+            _ => self.records("kvs", "", records),
+        }
     }
 
     /// Ends a listing. The simple format shows `count` only if `is_count_only`.
@@ -114,6 +134,11 @@ impl<'a> Printer<'a> {
         match self.format {
             Format::Simple if is_count_only => writeln!(self.output, "{count}")?,
             Format::Simple => {}
+            Format::Protobuf => self.encoded(&RangeResponse {
+                more: has_more,
+                count,
+                ..RangeResponse::default()
+            })?,
             Format::Fields => writeln!(self.output, "\"More\" : {has_more}\n\"Count\" : {count}")?,
             Format::Json => {
                 if has_more {
@@ -132,6 +157,16 @@ impl<'a> Printer<'a> {
         let header = response.header.unwrap_or_default();
         if events.is_empty() && !response.canceled {
             writeln!(self.output, "progress notify: {}", header.revision)?;
+        }
+        if self.format == Format::Protobuf {
+            self.encoded(&WatchResponse {
+                header: response.header,
+                events: events.iter().map(|event| event.encode_to_vec().into()).collect(),
+                compact_revision: response.compact_revision,
+                canceled: response.canceled,
+                ..WatchResponse::default()
+            })?;
+            return Ok(self.output.flush()?);
         }
         if self.format == Format::Json {
             writeln!(
@@ -173,6 +208,17 @@ impl<'a> Printer<'a> {
         Ok(self.output.flush()?)
     }
 
+    /// Writes `message` in protobuf's encoding. Concatenated messages decode as one, so a listing can be
+    /// written in parts.
+    fn encoded(&mut self, message: &impl Message) -> Written {
+        let bytes = message.encode_to_vec();
+        match self.is_terminal {
+            true => write!(self.output, "{}", for_terminal(&bytes, &[]))?,
+            false => self.output.write_all(&bytes)?,
+        }
+        Ok(())
+    }
+
     fn end(&mut self) -> Written {
         if self.format == Format::Json {
             writeln!(self.output, "}}")?;
@@ -205,6 +251,7 @@ impl<'a> Printer<'a> {
     fn record(&mut self, prefix: &str, record: &KeyValue) -> io::Result<()> {
         match self.format {
             Format::Json => self.output.write_all(record_json(record).as_bytes()),
+            Format::Protobuf => self.output.write_all(&record.encode_to_vec()),
             Format::Simple => {
                 if !self.omits_keys {
                     self.line(&record.key, &[])?;
