@@ -19,7 +19,7 @@ pytestmark = pytest.mark.ci
 
 E2E = ROOT / "e2e"
 # pytest loads these files by itself, and people run the others by hand.
-ENTRY_POINTS = ("test_*.py", "conftest.py", "fixtures_*.py", "__init__.py", "plugin.py", "e2e/install", "build-kube-apiserver.sh")
+ENTRY_POINTS = ("test_*.py", "conftest.py", "fixtures_*.py", "__init__.py", "plugin.py", "e2e/install", "hosts_cli.py", "build-kube-apiserver.sh")
 # test_go.py runs all Go tests below this directory.
 GO_TESTS = E2E / "clients/go"
 
