@@ -2,7 +2,7 @@
 //! settings before and after.
 //!
 //! The releases' files come from git, and no server is built or run. `KELSON_UPGRADE_TO=VERSION` upgrades to
-//! that release instead of the working tree.
+//! that release instead of the working tree. The tests in `e2e/packages/` run the package under systemd.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -156,73 +156,6 @@ fn the_package_keeps_its_settings_through_an_upgrade_and_a_rollback() {
                 );
             }
         }
-    }
-}
-
-#[test]
-#[ignore = "needs dpkg and the git history"]
-fn the_first_installation_adds_only_missing_files_and_only_a_purge_deletes_them() {
-    let (_, scratch) = upgrades().remove(0);
-    let scratch = scratch.path();
-    package(scratch, "new", "999");
-    new_system(scratch);
-    shell(scratch, "echo 'name: provisioned' > root/etc/kelson/kelson.yaml");
-    shell(
-        scratch,
-        &format!("{DPKG} --install new.deb; {DPKG} --remove kelson; {DPKG} --install new.deb"),
-    );
-    assert_eq!(effective_settings(scratch).config.name, "provisioned");
-    shell(
-        scratch,
-        &format!("{DPKG} --purge kelson; test ! -e root/etc/kelson; test -e root/var/lib/kelson/data"),
-    );
-    shell(
-        scratch,
-        &format!("{DPKG} --install new.deb; cmp root/etc/kelson/kelson.yaml new/deploy/systemd/kelson.yaml"),
-    );
-}
-
-#[test]
-#[ignore = "needs dpkg and the git history"]
-fn a_process_of_release_0_8_keeps_its_restarts_until_the_next_start() {
-    let (_, scratch) = upgrades().remove(0);
-    let scratch = scratch.path();
-    package(scratch, "new", "999");
-    let drop_ins = "find root/run/systemd/system -type f | xargs -r cat";
-    let own_unit = |prefix| format!("install -D /dev/null root/{prefix}/systemd/system/kelson.service");
-    for (version, edit, is_lifted) in [
-        ("0.8.0", ":", true),
-        ("0.8.0", &own_unit("etc"), false),
-        ("0.8.0", &own_unit("usr/local/lib"), false),
-        ("0.9.0", ":", false),
-    ] {
-        package(scratch, "old", version);
-        new_system(scratch);
-        shell(
-            scratch,
-            "mkdir -p root/run/systemd/system; ln -sf /bin/true stubs/systemctl",
-        );
-        // The new unit is in force from the unpacking on.
-        shell(
-            scratch,
-            &format!("{DPKG} --install old.deb; {edit}; {DPKG} --unpack new.deb"),
-        );
-        let text = shell(scratch, drop_ins);
-        assert_eq!(
-            text.contains("\nRestartPreventExitStatus=\n"),
-            is_lifted,
-            "{version}, {edit}"
-        );
-        let names = shell(scratch, "grep -rl ExecStartPre root/run | sed s,.*/,,");
-        assert!(names.lines().all(|name| name > "zzzz.conf"), "{names}");
-        for command in text
-            .lines()
-            .filter_map(|line| line.strip_prefix("ExecStartPre=-+"))
-        {
-            let command = command.replace(" /run/", " root/run/");
-            shell(scratch, &format!("PATH=$PWD/stubs:$PATH {command}"));
-        }
-        assert_eq!(shell(scratch, drop_ins), "", "{version}, after a start");
     }
 }
 
