@@ -1,12 +1,11 @@
 """Runs the shell scenarios of this directory. The comment at the top of each script says what the script checks."""
 
-import os
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from e2e.lab import tools
+from e2e.lab.processes import run_suite
 
 pytestmark = pytest.mark.long
 
@@ -15,27 +14,18 @@ HERE = Path(__file__).resolve().parent
 PROGRAMS = {"kube-apiserver": "KUBE_APISERVER", "kube-controller-manager": "KUBE_CONTROLLER_MANAGER", "kubectl": "KUBECTL"}
 # These variables select another variant of a scenario, or make it pass more easily, so the caller's values are ignored.
 VARIANTS = ("ETCD", "LOST_WRITES", "SHADOW", "SKIP", "STOP", "WITNESS")
-# The longest script takes about six minutes. This limit only ends one that hangs.
-TIMEOUT_SECONDS = 3600
 
 
 @pytest.fixture
-def run_script(scratch):
+def run_script(scratch, monkeypatch):
     """Returns a function that runs a script with kube-apiserver, further `programs` and `variables`. The logs go to the scratch directory."""
+    for name in VARIANTS:
+        monkeypatch.delenv(name, raising=False)
 
     def run(script, *programs, **variables):
         tools.require("bash", "curl", "jq", "openssl")
-        environment = {name: value for name, value in os.environ.items() if name not in VARIANTS}
-        environment |= {PROGRAMS[name]: tools.program(name) for name in ("kube-apiserver", *programs)}
-        environment |= {"KELSON": tools.kelson(), "ARTIFACTS": scratch, "PATH": tools.search_path(), **variables}
-        with subprocess.Popen(["bash", HERE / script], env=environment, stdin=subprocess.DEVNULL) as process:
-            try:
-                status = process.wait(TIMEOUT_SECONDS)
-            finally:
-                # On SIGTERM the script stops its servers. SIGKILL would leave them running.
-                process.terminate()
-                process.wait()
-        assert status == 0, f"{script} has failed; its output marks each failed step with FAILED"
+        paths = {PROGRAMS[name]: tools.program(name) for name in ("kube-apiserver", *programs)}
+        run_suite("bash", HERE / script, variables={**paths, "KELSON": tools.kelson(), "ARTIFACTS": scratch, **variables})
 
     return run
 

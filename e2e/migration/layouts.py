@@ -10,13 +10,14 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from e2e.lab import tools
+from e2e.lab.certificates import DAY_SECONDS, Authority
 from e2e.lab.hosts import Host, Lab
 from e2e.lab.site import Site
 from e2e.lab.waiting import eventually
 from e2e.lab.writer import writing
 from e2e.packages import dpkg
 
-NEW_CERTIFICATE = "openssl req -config /dev/null -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 99"
+CERTIFICATE_SECONDS = 99 * DAY_SECONDS
 # The directory of the CA and of all certificates, on the workstation.
 PKI = "/root/pki"
 UNITS = "/etc/systemd/system"
@@ -64,7 +65,7 @@ class Layout(Site):
         self.variables: dict[str, str] = {}
         self.export(ETCDCTL_ENDPOINTS=",".join(self.url(host, 2379) for host in self.members), ETCDCTL_COMMAND_TIMEOUT="1m")
         if self.keys:
-            self.run(f"mkdir {PKI}; {NEW_CERTIFICATE} -subj /CN=ca -addext basicConstraints=critical,CA:TRUE -keyout {PKI}/ca.key -out {PKI}/ca.crt")
+            self.authority = Authority(self.pki)
             self.issue("root")
             self.export(ETCDCTL_CACERT=f"{PKI}/ca.crt", ETCDCTL_CERT=f"{PKI}/root.crt", ETCDCTL_KEY=f"{PKI}/root.key")
         for host in self.members:
@@ -80,9 +81,7 @@ class Layout(Site):
 
     def issue(self, name: str, address: str = "127.0.0.1") -> None:
         """Writes NAME.crt and NAME.key to PKI. The certificate serves as a server's and as a client's."""
-        extensions = ["basicConstraints=CA:FALSE", "extendedKeyUsage=serverAuth,clientAuth", f"subjectAltName=IP:127.0.0.1,IP:{address}"]
-        options = " ".join(f"-addext {extension}" for extension in extensions)
-        self.run(f"env -C {PKI} {NEW_CERTIFICATE} -subj /CN={name} -CA ca.crt -CAkey ca.key -keyout {name}.key -out {name}.crt {options}")
+        self.authority.issue(name, {"127.0.0.1", address}, CERTIFICATE_SECONDS)
 
     def url(self, host: Host, port: int) -> str:
         return f"{self.scheme}://{host.address}:{port}"
