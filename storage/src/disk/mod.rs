@@ -81,6 +81,11 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     fn write_past_cache(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(data, offset)
     }
+    /// Nothing calls this method. It exists because implementations for release 0.9.0 may define it.
+    #[doc(hidden)]
+    fn allows_background_writes(&self) -> bool {
+        false
+    }
     /// Length in bytes.
     fn length(&self) -> io::Result<u64>;
     /// Returns the bytes that the file takes on the disk, without its holes; `None` if the disk cannot report

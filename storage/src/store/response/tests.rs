@@ -182,8 +182,8 @@ fn deferred_reads_see_the_state_at_their_place_in_the_transaction() {
     for fixture in [&mut inline, &mut deferring] {
         fixture.run(put("a", "1")).unwrap();
     }
-    for round in 0..20 {
-        let operation = |number| {
+    for round in 0..20_u64 {
+        let operation = |number: u64| {
             let first = random.below(400);
             let range_end = match random.below(3) {
                 0 => Bytes::new(),
