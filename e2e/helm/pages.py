@@ -1,1 +1,0 @@
-../lab/pages.py
