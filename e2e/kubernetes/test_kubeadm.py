@@ -5,7 +5,13 @@ import json
 import pytest
 
 from e2e.lab.images import kelson_image
-from e2e.lab.kubeadm import ADMIN_KUBECONFIG, KELSON_IMAGE, KUBEADM_API, copy_authorities, init_configuration
+from e2e.lab.kubeadm import (
+    ADMIN_KUBECONFIG,
+    KELSON_IMAGE,
+    KUBEADM_API,
+    copy_authorities,
+    init_configuration,
+)
 from e2e.lab.kubeadm_api import Api, ApiError, ApiWriter
 from e2e.lab.kubeadm_node import (
     KUBELET_CONFIG,

@@ -15,7 +15,13 @@ from e2e.lab.hosts import Lab
 from e2e.lab.images import Image
 from e2e.lab.kubeadm import ADMIN_KUBECONFIG, ControlPlane
 from e2e.lab.kubeadm_api import Json
-from e2e.lab.kubeadm_node import DNS_ADDRESS, PKI, link_programs, write_service, write_yaml
+from e2e.lab.kubeadm_node import (
+    DNS_ADDRESS,
+    PKI,
+    link_programs,
+    write_service,
+    write_yaml,
+)
 from e2e.lab.tools import require
 from e2e.lab.waiting import eventually
 
