@@ -115,6 +115,8 @@ def test_a_cluster_that_was_set_up_by_hand_is_taken_over(lab):
         settings |= dict.fromkeys(("listen-client-urls", "advertise-client-urls"), f"http://{host.address}:2379")
         host.run("install -d /etc/kelson; install -d -o etcd /srv/etcd; echo ETCD_CONFIG_FILE=/etc/kelson/etcd.yaml > /etc/kelson/kelson.env")
         (host.root / "etc/kelson/etcd.yaml").write_text("".join(f"{name}: {value}\n" for name, value in settings.items()))
+        # The unit's sandbox makes every directory outside /var/lib/kelson read-only.
+        host.write("/etc/systemd/system/kelson.service.d/data.conf", "[Service]\nReadWritePaths=/srv/etcd\n")
         host.run("systemctl enable kelson; systemctl start --no-block kelson")
     workstation.run("""export ETCDCTL_COMMAND_TIMEOUT=1m ETCDCTL_DIAL_TIMEOUT=1m ETCDCTL_ENDPOINTS=http://10.0.0.1:2379
         kelson put key value; kelson user add root:hidden; kelson user grant-role root root; kelson auth enable
