@@ -309,8 +309,8 @@ fn a_command_that_fails_changes_nothing() {
         ("kelson init new ../m1=a", "invalid name"),
         ("kelson init new 'm1=$(id)'", "invalid address"),
         (
-            "kelson init new m1=a --archive-url \"s3://b/it's\"",
-            "an apostrophe",
+            "AWS_REGION='a\nb' kelson init new m1=a --archive-url s3://b/c",
+            "a control character",
         ),
         ("kelson init new m1=a --archive-url ''", "invalid --archive-url"),
         ("ulimit -f 0; kelson init new/below m1=a", "cannot write"),

@@ -2,6 +2,7 @@
 //! `kelson-move`.
 
 pub(super) mod cluster;
+mod drop_ins;
 pub(super) mod handover;
 pub(super) mod setup;
 pub(super) mod shrink;

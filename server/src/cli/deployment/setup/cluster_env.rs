@@ -160,8 +160,8 @@ pub(super) fn without(text: &str, names: &[&str]) -> String {
             .trim_start_matches("export ")
             .split_once('=')
             .unwrap_or_default();
-        let requoted = env_file::quoted(name, value.trim().trim_matches('\''));
-        names.contains(&name.trim()) && requoted.is_ok_and(|requoted| requoted == value.trim())
+        let words = shlex::split(value).unwrap_or_default();
+        names.contains(&name.trim()) && matches!(&words[..], [word] if env_file::quote(word) == value.trim())
     };
     text.lines()
         .filter(|line| !is_removed(line))

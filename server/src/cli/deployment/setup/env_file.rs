@@ -107,18 +107,34 @@ pub(super) fn without(text: &str, names: &[&str]) -> String {
         .collect()
 }
 
-/// Returns `value` in a form that systemd and a shell read alike. The error calls the value `what`.
+/// Returns `text` as one word that systemd and a shell read alike: as a value in an environment file, as a
+/// word in a variable that `ExecStart=` splits, and as a path in a unit.
+pub(crate) fn quote(text: &str) -> String {
+    // The result of `shell_word` is not used, because it may open a quote within a word, as in `a'^b'`.
+    // systemd would keep such quotes.
+    if shell_word(text) == text {
+        return text.to_owned();
+    }
+    // Older versions of systemd treat a backslash as an escape even between apostrophes.
+    if !text.contains(['\'', '\\']) {
+        return format!("'{text}'");
+    }
+    let mut word = String::from('"');
+    for character in text.chars() {
+        if matches!(character, '"' | '\\' | '$' | '`') {
+            word.push('\\');
+        }
+        word.push(character);
+    }
+    word + "\""
+}
+
+/// Returns the [`quote`] of a value that must fit on one line. The error calls the value `what`.
 pub(super) fn quoted(what: &str, value: &str) -> anyhow::Result<String> {
-    if value.contains(char::is_control) || value.contains(['\'', '\\']) {
-        bail!(
-            "{what} has an apostrophe, a backslash or a control character, which an environment file cannot hold"
-        );
+    if value.contains(char::is_control) {
+        bail!("{what} has a control character, such as a line break, but each setting must fit on one line");
     }
-    // `shell_word` may open a quote within a word, as in `a'^b'`. systemd would keep such quotes.
-    match shell_word(value) == value {
-        true => Ok(value.to_owned()),
-        false => Ok(format!("'{value}'")),
-    }
+    Ok(quote(value))
 }
 
 /// Returns the names of the variables that differ between `one` and `other`.
@@ -362,13 +378,17 @@ mod tests {
     }
 
     #[test]
-    fn a_quoted_value_is_read_back() {
-        for value in ["", "a=b,c", "a^b", " a # b ", "\"$a\"", "caf\u{e9}!"] {
-            assert_eq!(
-                parse(&format!("A={}", quoted("A", value).unwrap())).unwrap()["A"],
-                value
-            );
+    fn systemd_and_a_shell_read_a_quoted_value_back() {
+        let awkward = r#"it's "a" $(b) `c` \ %d \"#;
+        for value in ["", "a=b,c", "a^b", " a # b ", "\"$a\"", "caf\u{e9}!", "it's", r"a\nb", awkward] {
+            let assignment = format!("A={}", quoted("A", value).unwrap());
+            assert_eq!(parse(&assignment).unwrap()["A"], value);
+            let shell = std::process::Command::new("sh")
+                .args(["-c", &format!("{assignment}; printf %s \"$A\"")])
+                .output();
+            assert_eq!(shell.unwrap().stdout, value.as_bytes());
         }
+        assert!(quoted("A", "a\nb").is_err());
     }
 
     #[test]

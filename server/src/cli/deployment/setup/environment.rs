@@ -87,14 +87,8 @@ pub(crate) fn with_setting(text: &str, variable: &str, value: &str) -> anyhow::R
     let (_, other_words) = settings::split_off_flag(&words, &flag);
     let mut assignments = Vec::new();
     if other_words != words {
-        let quote = |word: &String| {
-            if word.contains(' ') {
-                format!("\"{word}\"")
-            } else {
-                word.clone()
-            }
-        };
-        let flags = other_words.iter().map(quote).collect::<Vec<_>>().join(" ");
+        let quoted_words: Vec<_> = other_words.iter().map(|word| env_file::quote(word)).collect();
+        let flags = quoted_words.join(" ");
         assignments.push((FLAGS, env_file::quoted(FLAGS, &flags)?));
     }
     if value.is_empty() {
@@ -311,7 +305,16 @@ mod tests {
         let variables = env_file::parse(&text.unwrap()).unwrap();
         assert_eq!(
             [&variables[FLAGS], &variables[CLUSTER_STATE]],
-            ["--debug \"--name=a b\"", "existing"]
+            ["--debug '--name=a b'", "existing"]
         );
+    }
+
+    #[test]
+    fn an_edit_keeps_the_other_flags_whatever_characters_they_have() {
+        let flags = ["--name=it's", r#"--auth-token=a"b\c"#];
+        let words = flags.map(env_file::quote).join(" ") + " --log-level=info";
+        let text = format!("FLAGS={}\n", env_file::quote(&words));
+        let edited = with_setting(&text, "ETCD_LOG_LEVEL", "warn").unwrap();
+        assert_eq!(shlex::split(&env_file::parse(&edited).unwrap()[FLAGS]).unwrap(), flags);
     }
 }

@@ -63,6 +63,7 @@ impl Differences<'_> {
                 self.facts.has_unit && self.facts.lacks_drop_in,
                 "a drop-in that keeps a removed member stopped",
             ),
+            (self.facts.lacks_needrestart_exemption, "an exemption from needrestart"),
         ];
         let mut outdated: Vec<_> = prerequisites
             .iter()

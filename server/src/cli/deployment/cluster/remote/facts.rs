@@ -32,6 +32,8 @@ pub(crate) struct Facts {
     pub ignores_settings: bool,
     /// Whether the drop-in is missing that keeps a removed member stopped.
     pub lacks_drop_in: bool,
+    /// Whether needrestart is installed, and would restart the member after a package upgrade.
+    pub lacks_needrestart_exemption: bool,
     /// Whether `leave` or an unfinished `adopt` has blocked the service, so that etcd can run.
     pub is_etcds: bool,
     /// Whether `adopt` has found kubeadm's static pod there.
@@ -198,6 +200,7 @@ impl Facts {
             },
             ignores_settings: has("has_loaded_unit") && !has("reads_settings"),
             lacks_drop_in: has("lacks_drop_in"),
+            lacks_needrestart_exemption: has("lacks_needrestart_exemption"),
             is_etcds: has("is_etcds"),
             is_static_pod: has("is_static_pod"),
             runs_other_binary: has("runs_other_binary"),

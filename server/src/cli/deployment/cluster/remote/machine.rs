@@ -19,6 +19,7 @@ use crate::base::escape::shell_word;
 use crate::cli::common::progress;
 use crate::cli::deployment::cluster::desired::{ClientUrls, Member};
 use crate::cli::deployment::cluster::world::{Data, LogPosition};
+use crate::cli::deployment::drop_ins;
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
 use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
 use crate::cli::deployment::setup::{clients, data_keys, env_file, trust_log};
@@ -27,6 +28,8 @@ use crate::config::urls::Url;
 const LIBRARY: &str = include_str!("machine.sh");
 /// A link to `deploy/systemd/kelson.service`, so that the crate's package has the file.
 const UNIT: &str = include_str!("kelson.service");
+/// A link to `deploy/debian/needrestart.conf`.
+const NEEDRESTART_EXEMPTION: &str = include_str!("needrestart.conf");
 
 /// Time limit of an operation that only reads, so that a hanging disk does not hang the run. A step has no
 /// limit, because its time grows with the data.
@@ -257,9 +260,10 @@ impl Remote {
         self.change(member, &calls.join("\n")).map(drop)
     }
 
-    /// Adds the drop-in that a delivery would, for a member with the data directory `data_dir`.
+    /// Adds the drop-in and the needrestart exemption that a delivery would, for a member with the data
+    /// directory `data_dir`.
     pub(crate) fn keep_removed_member_stopped(&mut self, data_dir: &str) -> anyhow::Result<()> {
-        self.read_at(data_dir, "inspect\ninstall_drop_in").map(drop)
+        self.read_at(data_dir, "inspect\ninstall_drop_in\nexempt_from_needrestart").map(drop)
     }
 
     /// Stops the member if it runs, and starts it. It does not wait until the member serves.
@@ -398,10 +402,19 @@ impl Remote {
         let [data_dir, wal_dir] = directories.map(shell_word);
         let has_instance = if has_instance { "yes" } else { "" };
         self.connection.start(
-            &format!("DATA_DIR={data_dir} WAL_DIR={wal_dir} HAS_INSTANCE={has_instance}\n{LIBRARY}\n{calls}"),
+            &format!("DATA_DIR={data_dir} WAL_DIR={wal_dir} HAS_INSTANCE={has_instance}\n{}\n{calls}", library()),
             epilogue,
         )
     }
+}
+
+/// Returns `machine.sh`, preceded by the constants that it shares with the Rust code.
+fn library() -> String {
+    format!(
+        "{} NEEDRESTART_TEXT={}\n{LIBRARY}",
+        drop_ins::shell_variables(),
+        shell_word(NEEDRESTART_EXEMPTION.trim_end())
+    )
 }
 
 /// Returns the shell command that calls `function` with `arguments`.

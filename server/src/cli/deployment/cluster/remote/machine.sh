@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # The functions that `kelson cluster` runs as root on a member's machine. machine.rs sends this file with one call appended.
 # It first sets DATA_DIR, and WAL_DIR, which is empty if the WAL is in the data directory. It also sets HAS_INSTANCE,
-# which is empty unless the member has --self-add-instance.
+# which is empty unless the member has --self-add-instance, NEEDRESTART_TEXT, and the variables of drop_ins.rs.
 # Each function is safe to repeat, and reports a failure in one line on standard error.
 set -eu
 umask 077
@@ -13,8 +13,9 @@ FORMER=$CONFIG/.former
 # Names the process that has started before a change which its environment does not show.
 STALE=$CONFIG/.stale
 INCOMING=$CONFIG/.incoming
-UNITS=/etc/systemd/system
 DROP_IN=$UNITS/kelson.service.d/removed.conf
+# The Debian package installs the same file.
+NEEDRESTART=/etc/needrestart/conf.d/kelson.conf
 
 fail() {
   echo "$1" >&2
@@ -65,7 +66,7 @@ has_data() {
 }
 
 has_unit() {
-  [ -e $UNITS/kelson.service ] || [ -e /usr/lib/systemd/system/kelson.service ] || [ -e /lib/systemd/system/kelson.service ] ||
+  [ -e "$UNITS/kelson.service" ] || [ -e /usr/lib/systemd/system/kelson.service ] || [ -e /lib/systemd/system/kelson.service ] ||
     [ -n "$(property ExecStart)" ]
 }
 
@@ -85,9 +86,17 @@ print_drop_in() {
 # unit's conditions when it restarts a service. An ExecCondition would also end the restarts after a failure to look up the user.
 print_rule_for_older_release() {
   [ -n "$HAS_INSTANCE" ] || echo "ExecStopPost=-+/bin/sh -c 'test ! -e $DATA_DIR/member/removed || systemctl stop --no-block kelson'"
-  for FILE in $UNITS/kelson.service /usr/lib/systemd/system/kelson.service /lib/systemd/system/kelson.service; do
+  for FILE in "$UNITS/kelson.service" /usr/lib/systemd/system/kelson.service /lib/systemd/system/kelson.service; do
     if grep -q -s -x RestartPreventExitStatus=0 "$FILE"; then echo RestartPreventExitStatus= && break; fi
   done
+}
+
+# An existing file is kept, because the administrator may have edited it.
+lacks_needrestart_exemption() { [ -d "${NEEDRESTART%/*}" ] && [ ! -e $NEEDRESTART ]; }
+
+print_block() { # PATH
+  # shellcheck disable=SC2059  # the format is a constant of drop_ins.rs
+  printf "$BLOCK_FORMAT" "$1"
 }
 
 # --- Reading
@@ -121,9 +130,10 @@ print_service() {
   if id "$OWNER" > /dev/null 2>&1; then echo has_user; fi
   if has_unit; then echo has_unit; fi
   if [ -d $FORMER ]; then echo has_former; fi
-  if [ -e $UNITS/kelson.service.d/etcd-in-charge.conf ]; then echo is_etcds; fi
+  if [ -e "$UNITS/kelson.service.d/$BLOCK_OF_KELSON" ]; then echo is_etcds; fi
   if [ -e $CONFIG/etcd-image ]; then echo is_static_pod; fi
-  if [ "$(cat $DROP_IN 2> /dev/null)" != "$(print_drop_in)" ]; then echo lacks_drop_in; fi
+  if [ "$(cat "$DROP_IN" 2> /dev/null)" != "$(print_drop_in)" ]; then echo lacks_drop_in; fi
+  if lacks_needrestart_exemption; then echo lacks_needrestart_exemption; fi
   print_unit_settings
   # While systemd keeps starting the member, a listener may be its own.
   case $PROCESS:$STATE in :inactive | :failed | :unknown | :) ss -H -l -t -n 2> /dev/null | awk '{ print "listener", $4 }' ;; esac
@@ -254,8 +264,8 @@ receive_agent() { # BYTES SHA256, and the binary as standard input
     AGENT=$(mktemp -d "$PARENT/kelson-agent.XXXXXX" 2> /dev/null) || continue
     : > "$AGENT/kelson"
     chmod 0755 "$AGENT" "$AGENT/kelson"
-    # No file is executable on a mount with noexec.
-    if env test -x "$AGENT/kelson" && [ $(($(stat -f -c '%a * %S' "$AGENT"))) -gt "$1" ]; then break; fi
+    # No file is executable on a mount with noexec. The shell's builtin asks the kernel, whereas some `test` programs read only the mode.
+    if [ -x "$AGENT/kelson" ] && [ $(($(stat -f -c '%a * %S' "$AGENT"))) -gt "$1" ]; then break; fi
     rm -r "$AGENT"
     AGENT=
   done
@@ -309,12 +319,12 @@ create_user() { # USER GROUP
 # Gives a machine that joins an adopted cluster the user of the others. The playbook that has installed etcd keeps giving the keys
 # and the data to that user, which would stop a member with any other. A machine that was moved itself keeps its own drop-in.
 inherit_user() { # UNIT_TEXT DROP_IN_TEXT
-  INHERITED=$UNITS/kelson.service.d/from-etcd.conf
-  [ -e $INHERITED ] || write_unit $INHERITED "$2"
-  has_unit || write_unit $UNITS/kelson.service "$1"
+  INHERITED=$UNITS/kelson.service.d/$INHERITED_DROP_IN
+  [ -e "$INHERITED" ] || write_unit "$INHERITED" "$2"
+  has_unit || write_unit "$UNITS/kelson.service" "$1"
   inspect
   create_user "$OWNER" "$GROUP"
-  FURTHER_GROUPS=$(sed -n 's/^SupplementaryGroups=//p' $INHERITED)
+  FURTHER_GROUPS=$(sed -n 's/^SupplementaryGroups=//p' "$INHERITED")
   for NAME in $FURTHER_GROUPS; do create_group "$NAME"; done
 }
 
@@ -322,21 +332,34 @@ install_service() { # UNIT_TEXT
   if [ "$OWNER" = kelson ]; then create_user kelson kelson; fi
   id "$OWNER" > /dev/null 2>&1 || fail "its unit names the user $OWNER, who does not exist"
   install -d -m 0750 -g "$GROUP" $CONFIG
-  has_unit || write_unit $UNITS/kelson.service "$1"
+  has_unit || write_unit "$UNITS/kelson.service" "$1"
   install_drop_in
+  exempt_from_needrestart
   rm -rf $INCOMING
   mkdir $INCOMING
 }
 
-install_drop_in() { write_unit $DROP_IN "$(print_drop_in)"; }
+install_drop_in() { write_unit "$DROP_IN" "$(print_drop_in)"; }
+
+exempt_from_needrestart() {
+  if lacks_needrestart_exemption; then write_file $NEEDRESTART "$NEEDRESTART_TEXT"; fi
+}
 
 write_unit() { # PATH TEXT
   [ "$(cat "$1" 2> /dev/null)" != "$2" ] || return 0
-  install -d -m 0755 "$(dirname "$1")"
+  write_file "$1" "$2"
+  manage daemon-reload
+}
+
+# The file is synced, because a power loss could otherwise leave an empty drop-in, which blocks nothing.
+write_file() { # PATH TEXT
+  PLACE=$(dirname "$1")
+  install -d -m 0755 "$PLACE"
   printf '%s\n' "$2" > "$1.part"
   chmod 0644 "$1.part"
+  sync "$1.part"
   mv -f "$1.part" "$1"
-  manage daemon-reload
+  sync "$PLACE" "$PLACE/.."
 }
 
 # Writes a file that only root and the service can read. `put_in_place` renames it, so that no member reads half of one.
@@ -400,7 +423,7 @@ prepare_directories() {
     [ "$(stat -L -c %U "$DIRECTORY")" = "$OWNER" ] || has_data || chown "$OWNER:$GROUP" "$DIRECTORY"
     case $DIRECTORY/ in /var/lib/kelson/*) ;; *) OUTSIDE="$OUTSIDE -$DIRECTORY" ;; esac
   done
-  [ -z "$OUTSIDE" ] || write_unit $UNITS/kelson.service.d/directories.conf "$(printf '[Service]\nReadWritePaths=%s' "${OUTSIDE# }")"
+  [ -z "$OUTSIDE" ] || write_unit "$UNITS/kelson.service.d/directories.conf" "$(printf '[Service]\nReadWritePaths=%s' "${OUTSIDE# }")"
 }
 
 stop() {
@@ -411,16 +434,16 @@ stop() {
 
 # Prints the name of each unit that a move has blocked. The `kelson-move` of release 0.8.0 and earlier records it nowhere else.
 print_blocked_units() {
-  for BLOCK in "$UNITS"/*.service.d/kelson.conf; do
-    if grep -q -s -x -F "ConditionPathExists=!$BLOCK" "$BLOCK"; then basename "${BLOCK%/*}" .service.d; fi
+  for BLOCK in "$UNITS"/*.service.d/"$BLOCK_OF_ETCD"; do
+    if grep -q -s -x -F "$(print_block "$BLOCK" | tail -n 1)" "$BLOCK"; then basename "${BLOCK%/*}" .service.d; fi
   done
 }
 
 # The playbook of a cluster that has moved from etcd may install etcd on a machine that has joined since.
 block_etcd() {
   ETCD_UNIT=$(grep -s -x '[[:alnum:]][[:alnum:]_.@:-]*' $CONFIG/etcd-unit) || return 0
-  BLOCK=$UNITS/$ETCD_UNIT.service.d/kelson.conf
-  write_unit "$BLOCK" "$(printf '[Unit]\nConditionPathExists=!%s' "$BLOCK")"
+  BLOCK=$UNITS/$ETCD_UNIT.service.d/$BLOCK_OF_ETCD
+  write_unit "$BLOCK" "$(print_block "$BLOCK")"
 }
 
 # A run starts a member that has learned of its removal only if the cluster lists it. The member renames that file in the same way.
