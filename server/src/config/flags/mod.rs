@@ -3,6 +3,7 @@
 //! `table.rs` is the only list of flags. [`parse`] splits the command line, [`go_value`] and `quantity` parse
 //! values, [`mod@file`] reads the YAML file, and [`merge`] combines the sources. `--help` ([`usage`]) and the
 //! flag reference in `docs/flags.md` are generated from the table. [`suggest`] corrects mistyped names.
+//! `releases` knows which release of etcd accepts which flag.
 
 pub mod file;
 pub mod go_value;
@@ -12,10 +13,11 @@ pub mod parse;
 pub(crate) mod quantity;
 #[cfg(test)]
 mod reference;
+pub(crate) mod releases;
 pub mod suggest;
 mod table;
 pub mod usage;
-mod yaml;
+pub(crate) mod yaml;
 
 use self::go_value::GoDuration;
 use self::parse::Arity;
@@ -191,7 +193,7 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 
 /// Whether `name` is a flag that etcd does not have, and would refuse.
 pub(crate) fn is_only_kelsons(name: &str) -> bool {
-    find(name).is_some_and(|flag| flag.usage.contains("Kelson only"))
+    table::KELSON_ONLY.contains(&name)
 }
 
 /// All flags, in the order of the table.
@@ -308,6 +310,19 @@ mod tests {
         );
         assert_eq!(found("experimental-name"), None);
         assert_eq!(found("watch-progress-notify-interval"), None);
+    }
+
+    #[test]
+    fn the_help_marks_exactly_the_flags_that_only_kelson_has() {
+        assert!(table::KELSON_ONLY.iter().all(|name| find(name).is_some()));
+        for flag in all() {
+            assert_eq!(
+                is_only_kelsons(flag.name),
+                flag.usage.contains("Kelson only"),
+                "{}",
+                flag.name
+            );
+        }
     }
 
     #[test]

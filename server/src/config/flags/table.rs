@@ -35,6 +35,17 @@ const NO_PROXY: Support = WithoutEffect("it matters only to the v2 proxy, which 
 const OLD_LOG: Support = WithoutEffect("use --log-level and --log-outputs");
 const LEGACY: Support = WithoutEffect("the flag has been ignored since etcd 2");
 
+/// The flags that Kelson has added. A rollback to etcd removes them from a static pod's manifest.
+#[rustfmt::skip]
+pub(super) const KELSON_ONLY: &[&str] = &[
+    "shadow-dir", "auto-backup-dir", "auto-backup-interval", "auto-backup-retention", "archive-url",
+    "archive-retention", "archive-recipient", "response-memory-bytes", "worker-threads", "cache-bytes", "reclaim-space",
+    "fairness", "client-failover", "client-failover-all-watches", "compression", "encryption-key-file",
+    "encryption-key-command", "lease-checkpoint-interval", "quota-prefix-bytes", "compact-near-quota",
+    "enable-status-page", "leader-priority", "witness", "replica", "self-heal", "self-add", "self-add-instance",
+    "self-add-rejoin-delay", "self-add-seeds", "restored", "auth-root-password-file", "audit-log",
+];
+
 /// The groups of `--help`, and their flags.
 #[rustfmt::skip]
 pub const TABLE: &[(&str, &[Flag])] = &[

@@ -8,6 +8,7 @@ mod events;
 use std::collections::HashMap;
 
 use base64::Engine;
+use serde_json::Value;
 
 use self::events::{Event, Parser};
 use super::go_value;
@@ -87,6 +88,22 @@ pub(super) fn read(input: &[u8]) -> Result<Document, String> {
         }
     };
     Ok(Document { root, is_followed })
+}
+
+/// Reads the first document as JSON in which every scalar is a string.
+pub(crate) fn to_json(input: &[u8]) -> Result<Value, String> {
+    fn convert(node: Node) -> Value {
+        match node {
+            Node::Null => Value::Null,
+            Node::Scalar(scalar) => scalar.text.into(),
+            Node::List(items) => items.into_iter().map(convert).collect(),
+            Node::Map(entries) => entries
+                .into_iter()
+                .map(|(key, value)| (key, convert(value)))
+                .collect(),
+        }
+    }
+    Ok(convert(read(input)?.root))
 }
 
 struct Loader<'a> {
