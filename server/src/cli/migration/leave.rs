@@ -39,22 +39,38 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let data_dir: PathBuf = arguments.required("data-dir", plain)?;
-    follow_member(&data_dir);
+/// Checks that the command accepts `words`, and can load the keys that they or this process's variables name.
+pub(crate) fn check_arguments(words: &[String]) -> anyhow::Result<()> {
+    let check = || {
+        let arguments = COMMAND.parse(words, &crate::cli::environment())?;
+        let arguments = arguments.ok_or_else(|| CommandError::syntax("it would only print its help"))?;
+        arguments.keys()?;
+        read_options(&arguments).map(drop)
+    };
+    check().map_err(|cause: CommandError| anyhow::anyhow!(cause.to_string()))
+}
+
+fn read_options(arguments: &Arguments) -> Result<Options<'_>, CommandError> {
     let is_undo = arguments.is_set("undo")?;
-    let has_file = !arguments.operands.is_empty();
-    if is_undo && has_file {
+    if is_undo && !arguments.operands.is_empty() {
         return Err(CommandError::syntax("--undo takes no file"));
     }
-    let options = Options {
+    Ok(Options {
         quota_bytes: match arguments.required("quota-backend-bytes", quantity::signed_size)? {
             0 => Some(QUOTA_BYTES_DEFAULT),
             bytes => u64::try_from(bytes).ok(),
         },
         keys: arguments.keys_for_reading()?,
         command: command_line(arguments, is_undo),
-    };
+    })
+}
+
+fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+    let data_dir: PathBuf = arguments.required("data-dir", plain)?;
+    follow_member(&data_dir);
+    let is_undo = arguments.is_set("undo")?;
+    let has_file = !arguments.operands.is_empty();
+    let options = read_options(arguments)?;
     let leave = Leave::claim(&data_dir, arguments.path("wal-dir").as_deref())?;
     let file = has_file.then(|| open_file(arguments, &data_dir)).transpose()?;
     let spinner = progress::spinner("leaving");

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use kelson_storage::etcd::wal::Payload;
 use kelson_storage::member::MemberRecord;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::Value;
 
 /// The current and the removed members. Names and client URLs are left out: each member publishes those when
@@ -38,7 +37,24 @@ struct Roots {
     #[serde(rename = "0", default)]
     cluster: Value,
     #[serde(rename = "1", default)]
-    keys: Node<BTreeMap<String, IgnoredAny>>,
+    keys: KeyNode,
+}
+
+/// A key of the v2 API, or a directory of keys.
+#[derive(Default, Deserialize)]
+struct KeyNode {
+    /// `None` for a key.
+    #[serde(rename = "Children")]
+    children: Option<BTreeMap<String, KeyNode>>,
+}
+
+impl KeyNode {
+    /// Whether a key is below this node. Deleting keys leaves their directories behind, and those hold no
+    /// data.
+    fn has_keys(&self) -> bool {
+        let mut children = self.children.iter().flat_map(BTreeMap::values);
+        children.any(|child| child.children.is_none() || child.has_keys())
+    }
 }
 
 impl Members {
@@ -73,7 +89,7 @@ impl Members {
         for (id, _) in directory("removed_members") {
             members.removed.insert(u64::from_str_radix(id, 16).ok()?);
         }
-        Some((members, roots.keys.children.is_some_and(|keys| !keys.is_empty())))
+        Some((members, roots.keys.has_keys()))
     }
 
     /// Applies `change`, unless etcd 3.5 rejects it, which it does only after logging it. Source: its

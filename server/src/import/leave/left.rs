@@ -60,6 +60,11 @@ impl Left {
     }
 }
 
+/// Returns the record of the leave that has written etcd's files in `data_dir`, if there was one.
+pub(crate) fn record_in(data_dir: &Path) -> Option<Left> {
+    serde_json::from_slice(&fs::read(data_dir.join("member").join(LEFT)).ok()?).ok()
+}
+
 /// Returns the `member` and WAL directories in which a leave has kept Kelson's files, if etcd has logged no
 /// entry since.
 pub(crate) fn kept_copy(

@@ -22,7 +22,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::etcd::wal::is_segment;
 use kelson_storage::etcd::{Database, Export, Origin};
 
-pub(crate) use self::left::{Left, kept_copy};
+pub(crate) use self::left::{Left, kept_copy, record_in};
 use self::seed::Data;
 use super::adoption::{adopted, swap};
 use super::exchange::{self, Exchange, Moves};

@@ -89,8 +89,12 @@ impl Account {
     }
 
     /// Whether `path` passes the `test` with the option `option`, such as `-r`, as this account.
+    ///
+    /// This uses the shell's builtin, which asks the kernel. The `test` program of uutils, as in Ubuntu
+    /// 25.10, looks only at the mode bits, and so ignores supplementary groups and ACLs.
     pub(super) fn may(&self, option: &str, path: &Path) -> bool {
-        system::output(self.command("test").arg(option).arg(path)).is_ok()
+        let script = ["-c", r#"test "$1" "$2""#, "sh", option];
+        system::output(self.command("/bin/sh").args(script).arg(path)).is_ok()
     }
 
     /// Returns `UID:GID`, as `chown` takes it.

@@ -12,8 +12,8 @@ use serde_json::{Value, to_value};
 
 use super::host::Host;
 use super::protocol::{Call, DATA, REPLY, Request};
-use super::{conversion, system};
-use crate::cli::migration::check_adoption;
+use super::{conversion, pod, system};
+use crate::cli::migration::{check_adoption, leave};
 
 /// Longest call, in bytes. It has a bundle of CAs as a list of numbers.
 const CALL_BYTES_MAX: u64 = 16 << 20;
@@ -44,6 +44,7 @@ fn reply(result: anyhow::Result<Value>) -> io::Result<()> {
 /// Returns the reply to `call`, unless that was printed already.
 fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
     let host = || Host::find(options.clone());
+    let halted_host = || host().and_then(|host| host.finish_halt().map(|()| host));
     let reply = match request {
         Request::Observe => to_value(host()?.state()),
         Request::ListMembers => to_value(host()?.roster()?),
@@ -51,28 +52,28 @@ fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
         Request::Hash(revision) => to_value(host()?.member()?.hash(revision)?),
         Request::Snapshot => to_value(print_file(|output| host()?.member()?.snapshot(output))?),
         Request::CheckMove => to_value(host()?.check_move()?),
-        Request::CheckLeave => to_value(host()?.check_leave()),
+        Request::CheckLeave(image) => to_value(host()?.check_leave(image.as_deref())),
         Request::Prepare(preparation) => to_value(host()?.prepare(&preparation)?),
         Request::PrepareLeave(image) => to_value(host()?.prepare_leave(&image)?),
         Request::Shadow => return run_shadow(&host()?).map(|()| None),
         Request::Switch => to_value(host()?.switch_to_kelson()?),
         Request::Halt => to_value(host()?.halt()?),
-        Request::Examine => to_value(host()?.examine()?.log),
+        Request::Examine => to_value(halted_host()?.examine()?.log),
         Request::Export => {
-            let host = host()?;
+            let host = halted_host()?;
             let (data_dir, wal_dir) = host.directories();
             to_value(print_file(|output| {
                 host.conversion().export(output, data_dir, wal_dir)
             })?)
         }
         Request::Convert => {
-            let host = host()?;
+            let host = halted_host()?;
             let (data_dir, wal_dir) = host.directories();
             system::output(&mut host.conversion().leave(data_dir, wal_dir)?)?;
             Ok(Value::Null)
         }
         Request::ConvertFromExport => {
-            let host = host()?;
+            let host = halted_host()?;
             let (data_dir, wal_dir) = host.directories();
             to_value(
                 host.conversion()
@@ -80,8 +81,12 @@ fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
             )
         }
         Request::StartEtcd => to_value(host()?.start_etcd()?),
+        Request::TryWrite => to_value(host()?.member()?.try_write()),
+        Request::ClearSpaceAlarms => to_value(host()?.member()?.clear_space_alarms()?),
+        Request::RestoreApiServer => to_value(pod::restore_api_server()?),
+        Request::CheckLeaveArguments(words) => to_value(leave::check_arguments(&words)?),
         Request::Inspect { flags, variables } => {
-            to_value(check_adoption::problems_without_hashes(&flags, &variables))
+            to_value(check_adoption::findings_without_hashes(&flags, &variables))
         }
         Request::ReadLog { data_dir, wal_dir } => {
             to_value(conversion::read_log(&data_dir, wal_dir.as_deref())?)

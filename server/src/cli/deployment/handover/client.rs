@@ -1,6 +1,7 @@
 //! [`Member`]: calls to the machine's own member, which may be etcd or Kelson.
 
 use std::fs;
+use std::future::ready;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,9 +10,11 @@ use anyhow::{anyhow, bail};
 use futures::stream::{FuturesUnordered, StreamExt};
 use kelson_proto::etcdserverpb as pb;
 use tempfile::TempDir;
+use tonic::Code;
 
 use super::invocation::Invocation;
 use super::protocol::{Listed, Login, Roster, Status};
+use super::system;
 use crate::api::client::{Access, Client, Dialer, cause, within};
 use crate::base::runtime::Runtime;
 use crate::cli::migration::check_adoption::Hash;
@@ -22,6 +25,11 @@ use crate::config::urls::Url;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time limit of a hash, and of each block of a snapshot. The member sends nothing while it scans its data.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How long a member may fail to complete a write, for example during an election.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Pause between two attempts to write.
+const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// The client URL of a member that sets none.
 const DEFAULT_URL: &str = "http://localhost:2379";
@@ -81,8 +89,14 @@ fn failure(status: tonic::Status) -> anyhow::Error {
 }
 
 impl Member {
-    /// Connects to the member `id`, which runs with `settings`.
-    pub(super) fn connect(settings: &Invocation, login: &Login, id: u64) -> anyhow::Result<Self> {
+    /// Connects to the member `id`, which runs with `settings`. If `login_urls` are given, the password is
+    /// first tried at those.
+    pub(super) fn connect(
+        settings: &Invocation,
+        login: &Login,
+        login_urls: &[String],
+        id: u64,
+    ) -> anyhow::Result<Self> {
         let files = tempfile::Builder::new()
             .prefix("kelson-login-")
             .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
@@ -90,9 +104,20 @@ impl Member {
         let dialer = Dialer::for_grpc(&access(settings, login, files.path())?).map_err(anyhow::Error::msg)?;
         let runtime = Runtime::new().map_err(anyhow::Error::msg)?;
         let urls = candidate_urls(settings);
+        let log_in = async |url: Url| {
+            let mut client = dialer.client(runtime.handle(), &url);
+            client.log_in().await.map(|()| client).map_err(failure)
+        };
+        let voter = login.password.as_ref().and_then(|_| {
+            let urls = login_urls.iter().filter_map(|url| Url::parse(url).ok());
+            let logins: FuturesUnordered<_> = urls.map(&log_in).collect();
+            runtime.block_on(logins.filter_map(|result| ready(result.ok())).next())
+        });
         let attempt = async |url: &Url| {
-            let mut client = dialer.client(runtime.handle(), url);
-            client.log_in().await.map_err(failure)?;
+            let client = match &voter {
+                Some(voter) => dialer.client(runtime.handle(), url).with_token_of(voter),
+                None => log_in(url.clone()).await?,
+            };
             let status = client
                 .call(client.maintenance().status(client.request(pb::StatusRequest {})))
                 .await
@@ -154,6 +179,76 @@ impl Member {
             used_bytes: status.db_size_in_use.unsigned_abs(),
             alarms: status.errors.clone(),
         })
+    }
+
+    /// Returns the cluster id and the revision that the member has reported.
+    pub(super) fn cluster_and_revision(&self) -> (u64, u64) {
+        let header = self.status.header.as_ref();
+        header.map_or((0, 0), |header| {
+            (header.cluster_id, header.revision.unsigned_abs())
+        })
+    }
+
+    /// Returns why the member accepts no write, or `None` if it does.
+    ///
+    /// The probe is a transaction with a put and a condition that is never true. etcd checks its quota and
+    /// its alarms, and commits the transaction through Raft, but no key and no revision changes.
+    pub(super) fn try_write(&self) -> Option<String> {
+        let probe = pb::TxnRequest {
+            compare: vec![pb::Compare {
+                key: "\0".into(),
+                result: pb::compare::CompareResult::Less.into(),
+                target: pb::compare::CompareTarget::Version.into(),
+                target_union: Some(pb::compare::TargetUnion::Version(0)),
+                ..pb::Compare::default()
+            }],
+            success: vec![pb::RequestOp {
+                request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+                    key: "\0".into(),
+                    ..pb::PutRequest::default()
+                })),
+            }],
+            failure: Vec::new(),
+        };
+        let client = &self.client;
+        let mut refusal = None;
+        system::wait_until(WRITE_TIMEOUT, || {
+            let result = self
+                .runtime
+                .block_on(client.call(client.kv().txn(client.request(probe.clone()))));
+            // etcd checks permissions only after it has committed a request.
+            refusal = result
+                .err()
+                .filter(|status| status.code() != Code::PermissionDenied);
+            let is_final =
+                |status: &tonic::Status| [Code::ResourceExhausted, Code::DataLoss].contains(&status.code());
+            let is_done = refusal.as_ref().is_none_or(is_final);
+            if !is_done {
+                system::pause(WRITE_RETRY_PAUSE);
+            }
+            is_done
+        });
+        refusal.as_ref().map(cause)
+    }
+
+    /// Clears the NOSPACE alarms of all members.
+    pub(super) fn clear_space_alarms(&self) -> anyhow::Result<()> {
+        use pb::alarm_request::AlarmAction;
+        let client = &self.client;
+        let send = |action: AlarmAction, member_id| {
+            let request = client.request(pb::AlarmRequest {
+                action: action.into(),
+                member_id,
+                alarm: pb::AlarmType::Nospace.into(),
+            });
+            self.runtime
+                .block_on(client.call(client.maintenance().alarm(request)))
+                .map_err(failure)
+        };
+        let alarms = send(AlarmAction::Get, 0)?.alarms;
+        alarms
+            .iter()
+            .try_for_each(|alarm| send(AlarmAction::Deactivate, alarm.member_id).map(drop))
     }
 
     pub(super) fn roster(&self) -> anyhow::Result<Roster> {

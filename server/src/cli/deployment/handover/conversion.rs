@@ -19,7 +19,7 @@ use crate::data::data_dir::is_bbolt;
 use crate::data::owner::follow_member;
 use crate::import::leave::{Leave, Standing};
 
-const QUOTA: &str = "quota-backend-bytes";
+pub(super) const QUOTA: &str = "quota-backend-bytes";
 
 /// Whether the member in `directory` has a database in etcd's format.
 pub(super) fn has_etcd_database(directory: &Path) -> bool {
@@ -173,16 +173,12 @@ impl Conversion {
                 findings.problem(format!("Kelson runs with encryption keys that {ENVIRONMENT_FILE} does not name. Name them there, or give kelson-move their flag after --."));
             }
         }
-        // The command reads its arguments and loads the keys before it looks for the data.
-        let trial = self
-            .leave(Path::new("/nonexistent"), None)
-            .and_then(|mut command| Ok(command.stdin(Stdio::null()).output()?));
-        let report = trial.map_or_else(
-            |cause| format!("{cause:#}"),
-            |result| String::from_utf8_lossy(&result.stderr).trim_end().to_owned(),
-        );
-        if !report.contains("/nonexistent: there is no such directory") || report.contains("without keys") {
-            findings.problem(format!("kelson leave would fail: {report}"));
+        let request = Request::CheckLeaveArguments(self.arguments.clone());
+        if let Err(cause) = self
+            .program()
+            .and_then(|program| ask_child::<()>(program, request))
+        {
+            findings.problem(format!("kelson leave would fail: {cause:#}"));
         }
         if let Some(file) = self
             .arguments

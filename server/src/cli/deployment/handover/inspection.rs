@@ -10,6 +10,7 @@ use super::account::Account;
 use super::invocation::Invocation;
 use super::protocol::{AGENT_COMMAND, Call, Findings, Options, REPLY, Request};
 use super::{paths, system};
+use crate::cli::migration::check_adoption::{Finding, Severity};
 
 /// The topics of `check-adoption` that need no data.
 pub(super) const SETTINGS_TOPICS: [&str; 2] = ["flags", "certificates"];
@@ -52,7 +53,7 @@ pub(super) fn inspect(
             flags: settings.flags.clone(),
             variables: settings.variables.clone(),
         };
-        ask_child::<Vec<(String, String)>>(program, request)
+        ask_child::<Vec<Finding>>(program, request)
     };
     let problems_before = findings.problems.len();
     match ask() {
@@ -60,16 +61,18 @@ pub(super) fn inspect(
             "cannot run kelson as the user with the id {}: {cause:#}",
             account.uid
         )),
-        Ok(problems) => {
-            for (topic, problem) in problems.into_iter().filter(|(topic, _)| is_wanted(topic)) {
-                // A member starts with an expired certificate, which may be an unused one in a CA bundle.
-                let is_harmless = topic == "certificates" && problem.ends_with(" has expired");
-                let list = if is_harmless {
-                    &mut findings.warnings
-                } else {
-                    &mut findings.problems
+        Ok(all) => {
+            for Finding {
+                topic,
+                severity,
+                text,
+            } in all.into_iter().filter(|finding| is_wanted(&finding.topic))
+            {
+                let list = match severity {
+                    Severity::Problem => &mut findings.problems,
+                    Severity::Expiry | Severity::Warning => &mut findings.warnings,
                 };
-                list.push(format!("{topic}: {problem}"));
+                list.push(format!("{topic}: {text}"));
             }
         }
     }

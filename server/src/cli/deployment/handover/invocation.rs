@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 
 use super::paths::{self, ENVIRONMENT_FILE};
 use super::process::Process;
-use super::unit::Unit;
-use crate::cli::deployment::setup::env_file::{self, Variables};
-use crate::cli::deployment::setup::settings::{self, Files, Sources, split_off_flag};
+use crate::cli::deployment::setup::env_file::{self, Variables, quote};
+use crate::cli::deployment::setup::settings::{self, split_off_flag};
 use crate::config::Settings;
 use crate::config::flags::merge::Values;
 use crate::config::flags::{file, quantity};
@@ -65,41 +64,6 @@ impl Invocation {
             variables: variables.into_iter().collect(),
             directory: settings::DEFAULT_DATA_DIR.into(),
         }
-    }
-
-    /// Returns the settings with which etcd's `unit` would start. They are unknown if it runs a wrapper.
-    pub(super) fn of_unit(unit: &Unit) -> Option<Self> {
-        let (program, words) = unit.command_line()?;
-        if paths::name_of(Path::new(&program)) != "etcd" {
-            return None;
-        }
-        let assignments = shlex::split(&unit.property("Environment"))?;
-        let pairs = assignments
-            .iter()
-            .filter_map(|assignment| assignment.split_once('='));
-        let mut variables: Variables = pairs
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect();
-        for path in unit.property("EnvironmentFiles").split_whitespace() {
-            if let (true, Ok(text)) = (path.starts_with('/'), fs::read_to_string(path)) {
-                variables.extend(env_file::parse_leniently(&text));
-            }
-        }
-        let sources = Sources {
-            variables: &variables,
-            files: &Files::new(),
-            unit: &settings::Unit {
-                arguments: words.into_iter().skip(1).collect(),
-                ..settings::Unit::default()
-            },
-        };
-        let mut invocation = Self {
-            flags: sources.arguments(),
-            directory: Path::new("/").join(unit.property("WorkingDirectory").trim_start_matches('!')),
-            variables: variables.into_iter().collect(),
-        };
-        invocation.drop_what_etcd_ignores();
-        Some(invocation)
     }
 
     /// Returns the value of the flag `name`, or else of its variable, or else of its key in the
@@ -261,23 +225,6 @@ impl Invocation {
     }
 }
 
-/// Returns `text` as one word for systemd, both in an environment file and within a variable that
-/// `ExecStart=` splits.
-pub(crate) fn quote(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_./:,=@+-".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_plain) {
-        return text.to_owned();
-    }
-    let escape = |character| {
-        "\"\\$`"
-            .contains(character)
-            .then_some('\\')
-            .into_iter()
-            .chain([character])
-    };
-    format!("\"{}\"", text.chars().flat_map(escape).collect::<String>())
-}
-
 /// Returns an environment file that sets `variables`.
 pub(crate) fn environment_file<'a>(variables: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
     let line = |(name, value): (&String, &String)| format!("{name}={}\n", quote(value));
@@ -286,6 +233,8 @@ pub(crate) fn environment_file<'a>(variables: impl IntoIterator<Item = (&'a Stri
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     /// Returns the settings of a server that has only the configuration file `text`.

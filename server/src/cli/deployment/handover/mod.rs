@@ -14,7 +14,9 @@
 //! | `host` | finds the member, whichever manager runs it, and reports its state |
 //! | `service`, `pod` | the checks and the changes under systemd, and for kubeadm's static pod |
 //! | `conversion`, `inspection`, `shadow` | runs `kelson leave`, `check-adoption` and `shadow` |
+//! | `runnable` | checks that a server can be installed, and that etcd accepts its settings |
 //! | `client` | calls the machine's member |
+//! | `unit_settings` | the settings with which etcd's unit would start |
 //! | `invocation` | the flags and the variables of a server |
 //! | `unit`, `account`, `process`, `paths`, `system` | systemd, users, `/proc`, files and other programs |
 //! | `protocol` | the requests to the agent, and its replies |
@@ -30,11 +32,13 @@ mod paths;
 mod pod;
 mod process;
 pub(crate) mod protocol;
+mod runnable;
 pub(crate) mod script;
 mod service;
 mod shadow;
 mod system;
 mod unit;
+mod unit_settings;
 
 pub(super) use self::invocation::environment_file;
 pub(super) use self::unit::is_name_for_etcd;

@@ -70,15 +70,30 @@ pub(super) fn has_member(directory: &Path) -> bool {
     !copies_in(directory, "member").is_empty()
 }
 
-/// Returns the mount point of the file system that has `path`, or would have it.
-fn mount_point(path: &Path) -> PathBuf {
+/// Returns the mount point and the options of the file system that has `path`, or would have it.
+fn mount_of(path: &Path) -> (PathBuf, String) {
     let path = resolve(path);
     let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let table = String::from_utf8_lossy(&table);
-    let points = table.lines().filter_map(|line| line.split(' ').nth(4));
-    let unescape = |point: &str| PathBuf::from(point.replace(r"\040", " ").replace(r"\134", r"\"));
-    let enclosing_points = points.map(unescape).filter(|point| path.starts_with(point));
-    enclosing_points.max().unwrap_or_default()
+    let mounts = table.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(4);
+        let point = fields.next()?.replace(r"\040", " ").replace(r"\134", r"\");
+        Some((PathBuf::from(point), fields.next()?.to_owned()))
+    });
+    // Of several mounts at one point, the last one hides the others.
+    let enclosing_mounts = mounts.filter(|(point, _)| path.starts_with(point));
+    enclosing_mounts
+        .max_by(|one, other| one.0.cmp(&other.0))
+        .unwrap_or_default()
+}
+
+fn mount_point(path: &Path) -> PathBuf {
+    mount_of(path).0
+}
+
+/// Whether the file system of `path` is mounted with `noexec`.
+pub(super) fn forbids_programs(path: &Path) -> bool {
+    mount_of(path).1.split(',').any(|option| option == "noexec")
 }
 
 pub(super) fn is_mount_point(path: &Path) -> bool {
@@ -91,8 +106,19 @@ pub(super) fn can_rename(one: &Path, other: &Path) -> bool {
     device(one) == device(other) && mount_point(one) == mount_point(other)
 }
 
-/// Returns the bytes that are free for an ordinary user on the file system of `path`.
-pub(super) fn free_bytes(path: &Path) -> u64 {
-    let space = rustix::fs::statvfs(existing_ancestor(path));
-    space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize))
+/// Returns the bytes that are free for an ordinary user on the file system of `path`. Returns `None` if the
+/// file system reports no size, as ramfs and some FUSE and network file systems do.
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+    let space = rustix::fs::statvfs(existing_ancestor(path)).ok()?;
+    (space.f_blocks > 0).then(|| space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_without_a_size_is_not_full() {
+        assert_eq!(free_bytes(Path::new("/proc/self")), None);
+    }
 }

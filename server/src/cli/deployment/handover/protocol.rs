@@ -18,6 +18,16 @@ pub(crate) const DATA: &str = "data ";
 /// Begins the last line, which has a `Result` of the reply and a message, as JSON.
 pub(crate) const REPLY: &str = "reply ";
 
+/// The manifest of kubeadm's kube-apiserver.
+pub(crate) const API_SERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+/// Where that manifest is while the store's pod is replaced.
+pub(crate) const PARKED_API_SERVER_MANIFEST: &str = "/etc/kelson/kube-apiserver.parked.yaml";
+
+/// How long the kubelet may take to stop a pod, or to start its container. It can need 20 s to notice a
+/// manifest and 15 s to admit the pod, and each of its requests to a kube-apiserver without a store can block
+/// for 34 s.
+pub(crate) const KUBELET_TIMEOUT: Duration = Duration::from_secs(150);
+
 /// One run of the agent. It has no `Debug`, because it holds credentials.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Call {
@@ -33,6 +43,19 @@ pub(crate) struct Options {
     /// Whether Kelson keeps etcd's user and paths even under Debian's package.
     pub is_in_place: bool,
     pub login: Login,
+    /// etcd's directories at the run's first observation. They are fixed from then on, so that an etcd which
+    /// starts on other directories cannot pass for the member.
+    pub etcd_directories: Option<Directories>,
+    /// For a learner, the client URLs of the voters. A learner accepts their tokens, but issues none.
+    pub login_urls: Vec<String>,
+}
+
+/// Where a member keeps its data.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Directories {
+    pub data_dir: PathBuf,
+    /// `None` if the WAL is in its usual place within the data directory.
+    pub wal_dir: Option<PathBuf>,
 }
 
 /// The credentials of root, with which the agent calls the machine's member.
@@ -60,8 +83,8 @@ pub(crate) enum Request {
     Snapshot,
     /// Replies with a [`Survey`] of the move to Kelson.
     CheckMove,
-    /// Replies with a [`Survey`] of the way back.
-    CheckLeave,
+    /// Replies with a [`Survey`] of the way back. A static pod would get this image of etcd.
+    CheckLeave(Option<String>),
     /// Installs Kelson beside etcd, so that it cannot start yet. Replies with Kelson's data directory.
     Prepare(Preparation),
     /// Has the container runtime pull this image of etcd, for the way back.
@@ -82,7 +105,13 @@ pub(crate) enum Request {
     ConvertFromExport,
     /// Blocks Kelson, and starts etcd.
     StartEtcd,
-    /// Replies with the problems that `check-adoption` finds, by topic. The agent sends this to a child
+    /// Replies with an `Option<String>` that says why the running member accepts no write.
+    TryWrite,
+    /// Clears the cluster's NOSPACE alarms.
+    ClearSpaceAlarms,
+    /// Puts the parked manifest of kube-apiserver back.
+    RestoreApiServer,
+    /// Replies with the findings of `check-adoption`. The agent sends this to a child
     /// process that runs as another user.
     Inspect {
         flags: Vec<String>,
@@ -94,6 +123,9 @@ pub(crate) enum Request {
         data_dir: PathBuf,
         wal_dir: Option<PathBuf>,
     },
+    /// Checks that `kelson leave` accepts these arguments and can load its keys. The agent sends this to a
+    /// child process too.
+    CheckLeaveArguments(Vec<String>),
 }
 
 /// The parameters of [`Request::Prepare`].
@@ -130,6 +162,26 @@ pub(crate) enum Manager {
     StaticPod(Option<String>),
 }
 
+/// The kube-apiserver of the kubelet that runs a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) enum ApiServer {
+    /// The member is not a static pod, or its kubelet is standalone.
+    None,
+    /// It runs on another host, so a migration cannot keep the kubelet from waiting for it.
+    Remote,
+    /// It is a static pod on this host.
+    Installed,
+    /// It is a static pod on this host, and a migration has taken its manifest away.
+    Parked,
+}
+
+impl ApiServer {
+    /// Whether it is a static pod on the member's host.
+    pub(crate) fn is_local(self) -> bool {
+        matches!(self, Self::Installed | Self::Parked)
+    }
+}
+
 /// The data in a member's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct Data {
@@ -153,7 +205,10 @@ pub(crate) enum Trace {
 pub(crate) struct State {
     pub name: String,
     pub peer_urls: Vec<String>,
+    pub client_urls: Vec<String>,
     pub manager: Manager,
+    pub api_server: ApiServer,
+    pub etcd_directories: Directories,
     /// The server that a boot would start.
     pub in_charge: Option<Server>,
     /// The server that has a process, with a text that identifies that process.
@@ -162,6 +217,8 @@ pub(crate) struct State {
     pub has_exited: bool,
     /// `None` if it is missing, unreadable or being exchanged.
     pub data: Option<Data>,
+    /// How the running etcd differs from [`Self::data`], if it has started on other data.
+    pub mismatch: Option<String>,
     pub trace: Trace,
     /// The status of a member that has completed a linearizable read, or why it has not.
     pub status: Result<Status, String>,
@@ -260,6 +317,6 @@ pub(crate) struct Survey {
     pub user_drop_in: String,
     /// Why the stopped member cannot be converted for etcd.
     pub refusal: Option<String>,
-    /// The free space on the file system of the data.
-    pub free_bytes: u64,
+    /// The free space on the file system of the data, unless that reports no size.
+    pub free_bytes: Option<u64>,
 }

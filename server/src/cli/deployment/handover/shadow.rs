@@ -11,6 +11,7 @@ use super::account::Account;
 use super::client::Member;
 use super::process::Process;
 use super::{paths, system};
+use crate::cli::migration::shadow::{EVENTS_VARIABLE, Event};
 use crate::import::shadow_dir::BESIDE_MEMBER;
 
 /// A running shadow.
@@ -38,6 +39,7 @@ impl Shadow {
         let mut command = account.command(system::own_path()?);
         command
             .args(["shadow", "--endpoints", member.client.url.as_str()])
+            .env(EVENTS_VARIABLE, "1")
             .current_dir("/");
         command
             .arg("--etcd-data-dir")
@@ -92,7 +94,7 @@ impl Shadow {
         // The shadow goes on once nobody reads its output.
         for line in BufReader::new(self.child.stdout.take().expect("piped")).lines() {
             last_line = line?;
-            if last_line.contains("equal to etcd") {
+            if let Ok(Event::Equal { .. }) = serde_json::from_str(&last_line) {
                 return Ok(());
             }
         }

@@ -104,15 +104,20 @@ pub(super) fn read_line(path: &str) -> Option<String> {
     Some(text.trim_end_matches('\n').to_owned()).filter(|line| !line.is_empty())
 }
 
-/// Waits until `condition` holds, for at most `limit`. Returns whether it holds.
+/// Blocks the thread for `duration`.
 #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
+pub(super) fn pause(duration: Duration) {
+    std::thread::sleep(duration);
+}
+
+/// Waits until `condition` holds, for at most `limit`. Returns whether it holds.
 pub(super) fn wait_until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let began = Instant::now();
     while !condition() {
         if began.elapsed() >= limit {
             return false;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        pause(POLL_INTERVAL);
     }
     true
 }

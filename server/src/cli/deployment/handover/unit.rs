@@ -6,15 +6,9 @@ use super::account::Account;
 use super::paths;
 use super::process::{GRACE_TIME, Process};
 use super::system::{self, run};
+use crate::cli::deployment::drop_ins::{BLOCK_OF_ETCD, BLOCK_OF_KELSON, UNITS, block_text};
 
-/// Where the administrator's units and drop-ins are.
-pub(super) const UNITS: &str = "/etc/systemd/system";
 pub(super) const KELSON: &str = "kelson";
-
-/// The drop-in that blocks etcd's unit.
-const BLOCK_OF_ETCD: &str = "kelson.conf";
-/// The drop-in that blocks Kelson's unit. `machine.sh` looks for it too.
-const BLOCK_OF_KELSON: &str = "etcd-in-charge.conf";
 
 /// A service, by its name without `.service`.
 #[derive(Clone)]
@@ -119,11 +113,7 @@ impl Unit {
     /// From the next reload on, nothing starts it: no boot, no update of its package, and no other unit.
     pub(super) fn block(&self) -> anyhow::Result<()> {
         let path = self.block_file();
-        system::write_file(
-            &path,
-            0o644,
-            format!("[Unit]\nConditionPathExists=!{}\n", path.display()),
-        )
+        system::write_file(&path, 0o644, block_text(&path.to_string_lossy()))
     }
 
     /// Lets it start again. That needs no reload, because the condition names the drop-in itself.

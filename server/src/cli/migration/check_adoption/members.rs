@@ -11,6 +11,7 @@ use kelson_storage::revision::LogPosition;
 
 use super::hashes;
 use super::peer::{self, Software};
+use crate::config::flags::releases::Release;
 use crate::import::adoption::{self, Source};
 
 /// What the members have reported.
@@ -20,6 +21,8 @@ pub(super) struct MemberFindings {
     pub problems: Vec<String>,
     /// A difference between the members' hashes.
     pub difference: Option<String>,
+    /// The oldest known release among the members that run etcd.
+    pub oldest_release: Option<Release>,
     /// One line for each member.
     pub notes: Vec<String>,
 }
@@ -58,7 +61,12 @@ pub(super) async fn survey(
         .iter()
         .any(|member| member.id == summary.member_id && !member.is_learner);
     let own_log_end = is_voter.then_some((summary.member_id, summary.end));
+    let releases = probes.iter().filter_map(|probe| match probe {
+        Ok((_, Some(Software::Etcd(version)))) => Release::parse(version),
+        _ => None,
+    });
     let mut survey = MemberFindings {
+        oldest_release: releases.min(),
         difference: outcome.difference,
         ..MemberFindings::default()
     };

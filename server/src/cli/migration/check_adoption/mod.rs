@@ -15,6 +15,7 @@ use std::time::Duration;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
+use serde::{Deserialize, Serialize};
 
 use self::members::MemberFindings;
 pub(crate) use self::peer::Hash;
@@ -24,6 +25,7 @@ use crate::base::runtime::Runtime;
 use crate::cli::common::arguments::Arguments;
 use crate::cli::common::command::{Command, Takes};
 use crate::cli::common::output::{CommandError, print};
+use crate::config::flags::releases::Release;
 use crate::config::tls_policy::Policy;
 use crate::config::{Config, Settings};
 use crate::import::adoption::{self, Source, V2_KEYS};
@@ -50,18 +52,64 @@ pub(crate) const COMMAND: Command = Command {
 const SPARE_BYTES: u64 = 256 * MIB;
 const MIB: u64 = 1024 * 1024;
 
+/// The way past [`V2_KEYS`]. etcd keeps its v2 store in memory, and saves it only in a Raft snapshot.
+const V2_KEYS_DELETED: &str = "Then delete them. etcd's files show the deletion only after its next snapshot, so restart each member once \
+                               with --snapshot-count=1; see docs/migration.md#keys-in-the-v2-store";
+
 /// Number of attempts to read etcd's files. Each of etcd's writes can spoil one.
 const READ_ATTEMPTS: usize = 5;
+
+/// Something that a check has found.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Finding {
+    /// The name of the check, such as `flags`.
+    pub topic: String,
+    pub severity: Severity,
+    pub text: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) enum Severity {
+    /// The migration would fail.
+    Problem,
+    /// A certificate has expired. The member still starts, and the certificate may be an unused one in a CA
+    /// bundle.
+    Expiry,
+    /// The migration would succeed, but clients may be affected.
+    Warning,
+}
 
 /// The problems of each topic that was checked. `None` stands for a topic that an earlier problem hides.
 type Findings = Vec<(&'static str, Option<Vec<String>>)>;
 
+const CERTIFICATES: &str = "certificates";
+const AUTH: &str = "auth";
+
+/// The result of all checks.
+#[derive(Default)]
+struct Report {
+    findings: Findings,
+    /// Those problems of the topic [`CERTIFICATES`] that are expiries.
+    expiries: Vec<String>,
+    auth_warning: Option<String>,
+    /// A line about each member.
+    notes: Vec<String>,
+}
+
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let compares_hashes = true;
-    let (findings, notes) = check(&arguments.operands, &arguments.environment, compares_hashes);
+    let Report {
+        findings,
+        auth_warning,
+        notes,
+        ..
+    } = check(&arguments.operands, &arguments.environment, compares_hashes);
 
     for note in notes {
         print(&format!("{}\n", printable(&note)))?;
+    }
+    if let Some(warning) = auth_warning {
+        print(&format!("warning: {AUTH}: {}\n", printable(&warning)))?;
     }
     print(&render(&findings))?;
     if findings
@@ -74,21 +122,40 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     }
 }
 
-/// Returns each problem of the member with these flags and variables, after its topic. The hashes are left
-/// to the caller, because each member's check would make all members scan their data.
-pub(crate) fn problems_without_hashes(
+/// Returns the findings for the member with these flags and variables. The hashes are left to the caller,
+/// because each member's check would make all members scan their data.
+pub(crate) fn findings_without_hashes(
     arguments: &[String],
     environment: &[(String, String)],
-) -> Vec<(&'static str, String)> {
+) -> Vec<Finding> {
     let compares_hashes = false;
-    let (findings, _) = check(arguments, environment, compares_hashes);
-    let with_topic = |(topic, problems): (_, Option<Vec<_>>)| {
-        problems
-            .into_iter()
-            .flatten()
-            .map(move |problem| (topic, problem))
+    let report = check(arguments, environment, compares_hashes);
+    let finding = |topic: &str, severity, text| Finding {
+        topic: topic.to_owned(),
+        severity,
+        text,
     };
-    findings.into_iter().flat_map(with_topic).collect()
+    let mut findings = Vec::new();
+    for (topic, problems) in report.findings {
+        for text in problems.into_iter().flatten() {
+            let is_expiry = report.expiries.contains(&text);
+            findings.push(finding(
+                topic,
+                if is_expiry {
+                    Severity::Expiry
+                } else {
+                    Severity::Problem
+                },
+                text,
+            ));
+        }
+    }
+    findings.extend(
+        report
+            .auth_warning
+            .map(|text| finding(AUTH, Severity::Warning, text)),
+    );
+    findings
 }
 
 /// Returns a line for each problem and each unchecked topic, and then one for all topics that have passed.
@@ -110,29 +177,28 @@ fn render(findings: &Findings) -> String {
     lines.concat()
 }
 
-/// Returns the findings, and a line about each member.
-fn check(
-    arguments: &[String],
-    environment: &[(String, String)],
-    compares_hashes: bool,
-) -> (Findings, Vec<String>) {
+fn check(arguments: &[String], environment: &[(String, String)], compares_hashes: bool) -> Report {
     let (settings, problems) = flags::check(arguments, environment);
     let mut findings = vec![("flags", Some(problems))];
     let Some(settings) = settings else {
         findings.push(("certificates, data, members, hashes, free space", None));
-        return (findings, Vec::new());
+        return Report {
+            findings,
+            ..Report::default()
+        };
     };
     let config = &settings.config;
     // Self-signed certificates are generated here, and not in etcd's directory.
     let scratch = tempfile::tempdir();
+    let mut expiries = Vec::new();
     let (transport, problems) = match &scratch {
-        Ok(scratch) => certificates(config, scratch.path()),
+        Ok(scratch) => certificates(config, scratch.path(), &mut expiries),
         Err(error) => (
             None,
             vec![format!("cannot create a temporary directory: {error}")],
         ),
     };
-    findings.push(("certificates", Some(problems)));
+    findings.push((CERTIFICATES, Some([problems, expiries.clone()].concat())));
     let (source, problems) = data(&settings);
     findings.push(("data", Some(problems)));
     let source = source.as_ref();
@@ -153,11 +219,42 @@ fn check(
             source.map(|source| shadow_problem(path, source).into_iter().collect()),
         ));
     }
-    (findings, survey.unwrap_or_default().notes)
+    let survey = survey.unwrap_or_default();
+    Report {
+        findings,
+        expiries,
+        auth_warning: source.and_then(|source| auth_warning(source, survey.oldest_release)),
+        notes: survey.notes,
+    }
+}
+
+/// Warns if the clients of `source` may rely on requests that an older etcd allows and Kelson denies.
+/// `release` is the oldest among the members that have responded.
+fn auth_warning(source: &Source, release: Option<Release>) -> Option<String> {
+    let header = source.database.header();
+    let version = match (release, header.cluster_version) {
+        (Some(release), _) if !release.has_strict_auth() => release.to_string(),
+        (None, Some((major, minor))) if (major, minor) < (3, 7) => format!("{major}.{minor}"),
+        _ => return None,
+    };
+    header.auth.is_enabled().then(|| {
+        format!(
+            "This cluster has auth enabled, and runs etcd {version}. Before 3.4.42, 3.5.28 and 3.6.9, etcd allowed a member list \
+             without a login, lease renewals with an expired token, and compaction by any user. Kelson denies these. Patroni before \
+             4.1.1 then demotes its primary, and a compaction job needs the root role. Upgrade Patroni to 4.1.1 or later, upgrade \
+             etcd to its latest patch release, and check your clients before you migrate; see \
+             docs/migration.md#auth-rules-of-older-etcd-releases."
+        )
+    })
 }
 
 /// Loads every key and certificate as at startup. Returns the transport to the peers, and the problems.
-fn certificates(config: &Config, scratch: &Path) -> (Option<Arc<PeerTransport>>, Vec<String>) {
+/// The expired certificates are added to `expiries` instead.
+fn certificates(
+    config: &Config,
+    scratch: &Path,
+    expiries: &mut Vec<String>,
+) -> (Option<Arc<PeerTransport>>, Vec<String>) {
     let mut config = config.clone();
     config.data_dir = scratch.to_owned();
     config.auth.audit_log = None;
@@ -170,9 +267,9 @@ fn certificates(config: &Config, scratch: &Path) -> (Option<Arc<PeerTransport>>,
     let peers = peers.ok().map(Arc::new);
     if let Some(peers) = &peers {
         let now = wall_time().as_secs().cast_signed();
-        let expiries = expiry::check(&config.security, clients.ok().flatten(), peers.clone());
-        let expired = expiries.into_iter().filter(|expiry| expiry.not_after < now);
-        problems.extend(expired.map(|expiry| format!("--{}: {} has expired", expiry.flag, expiry.subject)));
+        let all = expiry::check(&config.security, clients.ok().flatten(), peers.clone());
+        let expired = all.into_iter().filter(|expiry| expiry.not_after < now);
+        expiries.extend(expired.map(|expiry| format!("--{}: {} has expired", expiry.flag, expiry.subject)));
     }
     (peers, problems)
 }
@@ -209,7 +306,11 @@ fn data(settings: &Settings) -> (Option<Source>, Vec<String>) {
             problems.push(Fault::io("write to", directory, error.into()).to_string());
         }
     }
-    problems.extend(source.has_v2_keys.then(|| V2_KEYS.to_owned()));
+    problems.extend(
+        source
+            .has_v2_keys
+            .then(|| format!("{V2_KEYS}. {V2_KEYS_DELETED}")),
+    );
     (Some(source), problems)
 }
 
@@ -236,7 +337,8 @@ fn space(settings: &Settings, source: &Source) -> Vec<String> {
     };
     let wal = config.wal_dir.iter().map(|wal| (wal, SPARE_BYTES));
     let problem = |(path, needed): (&std::path::PathBuf, u64)| match RealDisk::new().space(path) {
-        Ok(space) => (space.free_bytes < needed).then(|| {
+        // A file system that reports no size may have any amount of space.
+        Ok(space) => (space.total_bytes > 0 && space.free_bytes < needed).then(|| {
             format!(
                 "{} has {} MiB free, and needs {} MiB",
                 path.display(),

@@ -19,7 +19,7 @@ use super::hashes::Hashes;
 use super::log::{self, Log};
 use super::metrics::{Metrics, Phase};
 use super::options::Options;
-use super::outcome::{Interruption, say};
+use super::outcome::{Event, Interruption, say};
 use crate::import::replay::{Doubt, Replay};
 use crate::import::shadow_dir::{Anchor, ShadowDir, State};
 
@@ -278,6 +278,7 @@ impl<'a> Shadow<'a> {
             self.save()?;
             say(&format!("copied revision {revision}: equal to etcd"));
         }
+        Event::Equal { revision }.report();
         Ok(())
     }
 

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use self::client::Etcd;
 use self::metrics::{Metrics, Phase};
 use self::options::Options;
+pub(crate) use self::outcome::{EVENTS_VARIABLE, Event};
 use crate::base::blocking::spawn_blocking;
 use crate::base::runtime::Runtime;
 use crate::cli::common::command::{Command, Takes};

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use kelson_storage::error::Fault;
 use kelson_storage::store::ReadError;
+use serde::{Deserialize, Serialize};
 
 /// What ends a copy or a replay.
 #[derive(Debug)]
@@ -47,6 +48,25 @@ impl From<ReadError> for Interruption {
         match error {
             ReadError::Fault(fault) => fault.into(),
             other => Self::Fatal(format!("cannot read the copy: {other}")),
+        }
+    }
+}
+
+/// If this variable is set, the shadow also prints each [`Event`] as a line of JSON. The agent of
+/// `kelson cluster adopt` sets it.
+pub(crate) const EVENTS_VARIABLE: &str = "KELSON_SHADOW_EVENTS";
+
+/// What a shadow reports to the program that has started it.
+#[derive(Deserialize, Serialize)]
+pub(crate) enum Event {
+    /// A comparison has found the copy equal to etcd's data.
+    Equal { revision: u64 },
+}
+
+impl Event {
+    pub(super) fn report(&self) {
+        if std::env::var_os(EVENTS_VARIABLE).is_some() {
+            say(&serde_json::to_string(self).expect("an event is JSON"));
         }
     }
 }

@@ -7,7 +7,7 @@ pub(super) mod api;
 pub(super) mod facts;
 pub(super) mod machine;
 mod session;
-mod ssh;
+pub(super) mod ssh;
 
 use std::time::Duration;
 

@@ -16,6 +16,7 @@ use tempfile::TempDir;
 
 use super::session::{REMOTE_COMMAND, Session};
 use crate::cli::deployment::cluster::desired::ClientUrls;
+use crate::cli::deployment::setup::names::check_login;
 use crate::config::urls::Url;
 
 /// A machine that does not respond counts as gone after 10 s, or after 20 s once it is connected.
@@ -47,6 +48,14 @@ struct Target {
 /// time.
 pub(super) fn may_prompt() -> bool {
     std::io::stdin().is_terminal()
+}
+
+/// Returns the user as whom `ssh ADDRESS` would log in. This only reads ssh's configuration.
+pub(crate) fn configured_user(address: &str) -> Option<String> {
+    let output = Command::new("ssh").args(["-G", "--", address]).output().ok()?;
+    let settings = String::from_utf8_lossy(&output.stdout);
+    let user = settings.lines().find_map(|line| line.strip_prefix("user "))?;
+    check_login(user).is_ok().then(|| user.to_owned())
 }
 
 impl Connection {

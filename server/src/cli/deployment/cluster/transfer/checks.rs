@@ -66,13 +66,13 @@ pub(crate) fn of_move(fleet: &mut Fleet) -> Report {
     report
 }
 
-/// Checks the way back to etcd, on the machines that Kelson is in charge of.
-pub(crate) fn of_leave(fleet: &mut Fleet) -> Report {
+/// Checks the way back to etcd, on the machines that Kelson is in charge of. Static pods would get `image`.
+pub(crate) fn of_leave(fleet: &mut Fleet, image: Option<String>) -> Report {
     // Without a quorum, a member that has lost its data cannot be replaced first. So it stays behind.
     let can_replace = !fleet.world().serving(Server::Kelson).is_empty();
     let is_concerned =
         |state: &State| state.in_charge == Some(Server::Kelson) && (can_replace || state.data.is_some());
-    let mut report = survey(fleet, Request::CheckLeave, is_concerned);
+    let mut report = survey(fleet, Request::CheckLeave(image), is_concerned);
     for (index, cause) in report
         .surveys
         .iter()
@@ -197,6 +197,9 @@ fn describe(state: &State) -> String {
                 server.name(),
                 units::bytes(status.database_bytes)
             )
+        }
+        Err(_) if state.mismatch.is_some() => {
+            format!("{} in {place}, on OTHER DATA than the cluster's", server.name())
         }
         Err(_) if state.running.is_some() => format!("{} in {place}, no response", server.name()),
         Err(_) => format!("{} in {place}, stopped", server.name()),

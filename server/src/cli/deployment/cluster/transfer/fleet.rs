@@ -7,20 +7,21 @@ use anyhow::{anyhow, bail};
 use tokio::time::Instant;
 
 use super::decide::{Machine, World};
+use crate::base::key_text::printable;
+use crate::cli::common::output::say;
 use crate::cli::deployment::cluster::desired::binary::Binary;
 use crate::cli::deployment::cluster::desired::checked_address;
 use crate::cli::deployment::cluster::remote::agent::Agent;
-use crate::cli::deployment::cluster::remote::concurrently;
 use crate::cli::deployment::cluster::remote::machine::{Remote, open_all};
+use crate::cli::deployment::cluster::remote::{concurrently, ssh};
 use crate::cli::deployment::handover::protocol::{
-    Data, Listed, Manager, Options, Request, Roster, Server, State, Trace,
+    API_SERVER_MANIFEST, ApiServer, Data, KUBELET_TIMEOUT, Listed, Manager, Options,
+    PARKED_API_SERVER_MANIFEST, Request, Roster, Server, State, Trace,
 };
 use crate::config::urls::Url;
 
 /// How long a cluster may go without progress, besides three election timeouts.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// How long the kubelet may take to notice a manifest. It reads them all this often.
-const KUBELET_PATIENCE: Duration = Duration::from_secs(20);
 /// The reads and writes of a member that count as progress. One that only waits for its peers needs minutes
 /// for them.
 const PROGRESS_BYTES: u64 = 4 << 20;
@@ -30,6 +31,8 @@ pub(crate) const MACHINES_MAX: usize = 64;
 /// How the machines are reached.
 pub(crate) struct Access {
     pub ssh_user: String,
+    /// Whether neither the command line nor the cluster directory has named that user.
+    pub is_default_user: bool,
     pub binary: Binary,
     pub options: Options,
 }
@@ -46,6 +49,31 @@ pub(crate) struct Site {
     /// The first process of the server in charge that was seen since its start.
     process: Option<String>,
     has_exited: bool,
+    /// When the run last started or stopped the server, or else first saw the machine.
+    changed_at: Instant,
+    /// Whether kube-apiserver's manifest was parked at the last observation, or a step may have parked it
+    /// since.
+    may_have_parked_api_server: bool,
+}
+
+/// Returns how to restore kube-apiserver on the hosts `names`.
+pub(super) fn api_server_advice(names: &str) -> String {
+    format!(
+        "kube-apiserver may still be stopped on {names}. Running the command again restores it. To do that by hand, run this there: \
+         mv {PARKED_API_SERVER_MANIFEST} {API_SERVER_MANIFEST}"
+    )
+}
+
+impl Drop for Site {
+    /// Every exit of a command passes through here, including each early failure.
+    fn drop(&mut self) {
+        if self.may_have_parked_api_server {
+            say(&format!(
+                "kelson cluster: {}\n",
+                printable(&api_server_advice(&self.name))
+            ));
+        }
+    }
 }
 
 impl Site {
@@ -59,6 +87,8 @@ impl Site {
             agent,
             process: None,
             has_exited: false,
+            changed_at: Instant::now(),
+            may_have_parked_api_server: false,
         }
     }
 
@@ -82,7 +112,12 @@ impl Site {
         };
         if let Manager::Unit(name) = &state.manager {
             agent.options.unit = Some(name.clone());
+            agent
+                .options
+                .etcd_directories
+                .get_or_insert_with(|| state.etcd_directories.clone());
         }
+        self.may_have_parked_api_server = state.api_server == ApiServer::Parked;
         // The manager restarts a server that exits, so a crash loop can look like a running member.
         let process = state
             .running
@@ -96,6 +131,22 @@ impl Site {
     /// Forgets the server's earlier exits, because the run has just started or stopped it.
     pub(crate) fn forget_process(&mut self) {
         (self.process, self.has_exited) = (None, false);
+        self.changed_at = Instant::now();
+    }
+
+    /// Notes that the next step can park kube-apiserver, in case the machine does not respond afterwards.
+    pub(crate) fn expect_parking(&mut self) {
+        self.may_have_parked_api_server |= self.state.as_ref().is_ok_and(|state| state.api_server.is_local());
+    }
+
+    /// Whether the kubelet has yet to start the member's container, and still has time for that.
+    fn awaits_kubelet(&self) -> bool {
+        let has_pod =
+            |state: &State| matches!(state.manager, Manager::StaticPod(_)) && state.in_charge.is_some();
+        self.state.as_ref().is_ok_and(has_pod)
+            && self.process.is_none()
+            && !self.has_exited
+            && self.changed_at.elapsed() < KUBELET_TIMEOUT
     }
 
     /// Whether the machine has data of Kelson, and has not gone back to etcd. A member that still waits on
@@ -140,7 +191,7 @@ pub(crate) struct Fleet {
     /// The machines that have none of the members, or that cannot be asked.
     pub strays: Vec<Site>,
     /// What the machines have shown since the last step.
-    signs: BTreeSet<(usize, Option<Data>, Option<u64>)>,
+    signs: BTreeSet<(usize, bool, Option<Data>, Option<u64>)>,
     advanced_at: Instant,
 }
 
@@ -155,6 +206,26 @@ fn open(addresses: &[String], access: &Access) -> Vec<Site> {
         site.observe();
         site
     })
+}
+
+/// Opens the machines like [`open`]. If root is only the default user and cannot log in anywhere, this tries
+/// the user with which a plain `ssh ADDRESS` logs in, and keeps that user in `access` if it works.
+fn open_as_any_user(addresses: &[String], access: &mut Access) -> Vec<Site> {
+    let has_logged_in = |sites: &[Site]| sites.iter().any(|site| site.agent.is_ok());
+    let sites = open(addresses, access);
+    if has_logged_in(&sites) || !access.is_default_user {
+        return sites;
+    }
+    let Some(user) = ssh::configured_user(&addresses[0]).filter(|user| *user != access.ssh_user) else {
+        return sites;
+    };
+    let default_user = std::mem::replace(&mut access.ssh_user, user);
+    let other_sites = open(addresses, access);
+    if has_logged_in(&other_sites) {
+        return other_sites;
+    }
+    access.ssh_user = default_user;
+    sites
 }
 
 fn host_of(member: &Listed) -> Option<String> {
@@ -195,7 +266,7 @@ fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
                 true => {
                     " If the members serve, give root's credentials with --cacert, --cert and --key, or --user. If Kelson hangs, stop it on all machines first."
                 }
-                false => "",
+                false => " If ssh must log in as another user, pass --ssh-user.",
             };
             bail!("{}.{advice} Nothing was changed", causes.join(". "))
         }
@@ -220,10 +291,10 @@ impl Fleet {
     /// peer URLs of the members that are elsewhere.
     pub(crate) fn connect(
         addresses: &[String],
-        access: &Access,
+        access: &mut Access,
         follows_members: bool,
     ) -> anyhow::Result<Self> {
-        let mut strays = open(addresses, access);
+        let mut strays = open_as_any_user(addresses, access);
         let mut members = newest_roster(&mut strays)?.members;
         members.sort_by(|one, other| one.name.cmp(&other.name));
         if follows_members {
@@ -268,12 +339,27 @@ impl Fleet {
             sites.push(site);
         }
         exclude_rebuilt_machines(&mut sites);
-        Ok(Self {
+        let mut fleet = Self {
             sites,
             strays,
             signs: BTreeSet::new(),
             advanced_at: Instant::now(),
-        })
+        };
+        fleet.let_learners_log_in();
+        Ok(fleet)
+    }
+
+    /// Tells each learner's agent where it can get a token for root's password.
+    fn let_learners_log_in(&mut self) {
+        let voters = self.sites.iter().filter(|site| site.is_voter);
+        let states = voters.filter_map(|site| site.state.as_ref().ok());
+        let urls: Vec<_> = states.flat_map(|state| state.client_urls.clone()).collect();
+        for site in self.sites.iter_mut().filter(|site| !site.is_voter) {
+            if let Ok(agent) = &mut site.agent {
+                agent.options.login_urls.clone_from(&urls);
+                site.observe();
+            }
+        }
     }
 
     /// Takes the lock of each machine that has responded. Every run locks in the order of the addresses, so
@@ -298,7 +384,10 @@ impl Fleet {
             let Ok(state) = &site.state else { continue };
             // The work of a member that serves is its clients', and brings no other member further.
             let work = state.status.is_err().then_some(state.io_bytes / PROGRESS_BYTES);
-            if self.signs.insert((index, state.data, work)) {
+            if self
+                .signs
+                .insert((index, site.process.is_some(), state.data, work))
+            {
                 self.advanced_at = Instant::now();
             }
         }
@@ -341,13 +430,7 @@ impl Fleet {
             .map(|state| state.election_timeout)
             .max()
             .unwrap_or_default();
-        let patience = PATIENCE
-            + 3 * election_timeout
-            + if self.has_static_pods() {
-                KUBELET_PATIENCE
-            } else {
-                Duration::ZERO
-            };
+        let patience = PATIENCE + 3 * election_timeout;
         let machine = |site: &Site| Machine {
             name: site.name.clone(),
             is_voter: site.is_voter,
@@ -356,7 +439,8 @@ impl Fleet {
         };
         World {
             machines: self.sites.iter().map(machine).collect(),
-            is_stalled: self.advanced_at.elapsed() >= patience,
+            is_stalled: self.advanced_at.elapsed() >= patience
+                && !self.sites.iter().any(Site::awaits_kubelet),
         }
     }
 

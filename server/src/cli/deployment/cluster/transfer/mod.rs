@@ -10,11 +10,15 @@
 //! |---|---|
 //! | `run` | the loop, and the steps |
 //! | `checks`, `hashes` | what must hold before etcd or Kelson stops |
+//! | `api_servers`, `interruption`, `outage` | restores kube-apiserver, answers Ctrl-C, and estimates the outage |
 //! | `fleet` | finds the members' machines, and observes them |
 //! | `decide` | chooses the next step, without I/O |
 
+pub(super) mod api_servers;
 pub(super) mod checks;
 pub(super) mod decide;
 pub(super) mod fleet;
 pub(super) mod hashes;
+mod interruption;
+pub(super) mod outage;
 pub(super) mod run;

@@ -10,16 +10,16 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use tokio::time::Instant;
 
-use super::checks;
 use super::decide::{Memory, Next, Outcome, Step, World, decide};
-use super::fleet::{Fleet, Site};
+use super::fleet::{Fleet, Site, api_server_advice};
+use super::{api_servers, checks, interruption};
 use crate::backup::file::SnapshotFile;
 use crate::cli::common::progress::{self, Counted};
 use crate::cli::deployment::cluster::desired::record::{Record, TransferRecord};
 use crate::cli::deployment::cluster::remote::agent::RunningShadow;
 use crate::cli::deployment::cluster::remote::pause;
 use crate::cli::deployment::cluster::run::tell;
-use crate::cli::deployment::handover::protocol::{Log, Manager, Preparation, Request, Server};
+use crate::cli::deployment::handover::protocol::{Log, Manager, Preparation, Request, Server, State};
 use crate::cli::deployment::setup::directory::Directory;
 use crate::cli::deployment::setup::env_file::Variables;
 use crate::cli::migration::check_adoption::Hash;
@@ -51,6 +51,8 @@ pub(crate) struct Transfer {
     pub memory: Memory,
     /// The cluster's directory. It does not exist if the command line has only named machines.
     root: PathBuf,
+    /// The command line that continues this run after an interruption.
+    command: String,
     pub beginning: Option<Beginning>,
     /// The hash that etcd had before the move, with its cluster id.
     reference: Option<(u64, Hash)>,
@@ -88,11 +90,18 @@ fn with_reminders<T>(work: impl FnOnce() -> T) -> T {
 
 impl Transfer {
     /// Begins a run towards `goal`. `record` is that of an unfinished one in the directory `root`.
-    pub(crate) fn new(fleet: Fleet, goal: Server, root: PathBuf, record: Option<TransferRecord>) -> Self {
+    pub(crate) fn new(
+        fleet: Fleet,
+        goal: Server,
+        root: PathBuf,
+        command: String,
+        record: Option<TransferRecord>,
+    ) -> Self {
         Self {
-            memory: Memory::new(goal, &fleet.world(), record.is_some()),
+            memory: Memory::new(goal, &fleet.world(), record.map(|record| record.goal)),
             fleet,
             root,
+            command,
             beginning: None,
             reference: record.and_then(|record| record.etcd_hash),
             has_equal_hash: false,
@@ -120,6 +129,52 @@ impl Transfer {
 
     /// Takes steps until the run ends. The caller has locked the machines.
     pub(crate) fn carry_out(&mut self) -> anyhow::Result<Ending> {
+        if self.beginning.is_none() {
+            self.advise_on_interruption();
+        }
+        let ending = self.take_steps();
+        api_servers::restore(&mut self.fleet);
+        if self.memory.has_turned && self.memory.goal == Server::Kelson {
+            self.clear_space_alarms();
+        }
+        interruption::advise(Vec::new());
+        ending
+    }
+
+    fn advise_on_interruption(&self) {
+        let world = self.fleet.world();
+        let mut lines = vec![format!(
+            "interrupted. THE CLUSTER MAY BE DOWN until you run: {}",
+            self.command
+        )];
+        let nodes = world.matching(|state| state.api_server.is_local());
+        lines.extend((!nodes.is_empty()).then(|| api_server_advice(&world.names(&nodes))));
+        interruption::advise(lines);
+    }
+
+    /// Clears the alarm that an etcd with too small a quota has left in the data. If Kelson's own quota is
+    /// exceeded too, the next write raises it again.
+    fn clear_space_alarms(&mut self) {
+        let has_alarms = |state: &State| {
+            state.runs(Server::Kelson)
+                && state
+                    .status
+                    .as_ref()
+                    .is_ok_and(|status| !status.alarms.is_empty())
+        };
+        let machines = self.fleet.world().matching(has_alarms);
+        let is_cleared = |machine: &usize| {
+            let results = self.fleet.on(&[*machine], |site| {
+                site.agent()?.change::<()>(Request::ClearSpaceAlarms)
+            });
+            results.iter().all(Result::is_ok)
+        };
+        if !machines.is_empty() && !machines.iter().any(is_cleared) {
+            announce("warning: etcd has left an alarm, which blocks writes. Run 'kelson alarm disarm'.");
+        }
+    }
+
+    fn take_steps(&mut self) -> anyhow::Result<Ending> {
         let mut waiting_since = None;
         loop {
             let world = self.fleet.world();
@@ -205,6 +260,19 @@ impl Transfer {
     }
 
     fn take_step(&mut self, step: Step, machines: &[usize], world: &World) {
+        let starts_or_stops = matches!(
+            step,
+            Step::Switch | Step::Halt | Step::StartEtcd | Step::StopMismatched
+        );
+        if starts_or_stops {
+            self.advise_on_interruption();
+        }
+        // Reading a log first finishes an interrupted halt.
+        if starts_or_stops || step == Step::Examine {
+            machines
+                .iter()
+                .for_each(|machine| self.fleet.sites[*machine].expect_parking());
+        }
         if let Some(text) = self.describe(step, &world.names(machines)) {
             announce(&format!("==> {text}"));
         }
@@ -218,11 +286,14 @@ impl Transfer {
             }
             self.memory
                 .record(step, *machine, result.map_err(|cause| format!("{cause:#}")));
-            if matches!(step, Step::Switch | Step::Halt | Step::StartEtcd) {
+            if starts_or_stops {
                 self.fleet.sites[*machine].forget_process();
             }
         }
-        self.fleet.note_progress();
+        // A verification must not begin the wait for an unhealthy member again.
+        if !matches!(step, Step::Compare | Step::TryWrite) {
+            self.fleet.note_progress();
+        }
     }
 
     /// Returns the sentence that announces `step` on the machines `names`, unless it has nothing to do.
@@ -249,6 +320,10 @@ impl Transfer {
             Step::Export => format!("Export the data of {names}, whose log is the newest."),
             Step::ConvertFromExport => format!("Give {names} that data in etcd's format."),
             Step::StartEtcd => format!("Start etcd on {names}."),
+            Step::TryWrite => format!("Check that etcd accepts writes on {names}."),
+            Step::StopMismatched => {
+                format!("Stop etcd on {names}, because it runs on other data than the cluster's.")
+            }
         })
     }
 
@@ -269,9 +344,15 @@ impl Transfer {
             Step::Prepare => return self.prepare(machines),
             Step::Compare => return self.compare(machines),
             Step::Switch => return self.fleet.on(machines, change(Request::Switch)),
-            Step::Halt => return self.fleet.on(machines, change(Request::Halt)),
+            Step::Halt | Step::StopMismatched => return self.fleet.on(machines, change(Request::Halt)),
             Step::Convert => return self.fleet.on(machines, change(Request::Convert)),
             Step::StartEtcd => return self.fleet.on(machines, change(Request::StartEtcd)),
+            Step::TryWrite => {
+                return self.fleet.on(machines, |site| {
+                    let refusal: Option<String> = site.agent()?.ask(Request::TryWrite)?;
+                    Ok(refusal.map_or(Outcome::Done, Outcome::RefusesWrites))
+                });
+            }
             Step::Examine => {
                 return self.fleet.on(machines, |site| {
                     site.agent()?.change(Request::Examine).map(Outcome::Log)
@@ -352,7 +433,9 @@ impl Transfer {
         if !self.beginning()?.preparation.has_shadow {
             return Ok(());
         }
-        for site in &mut self.fleet.sites {
+        // A learner of etcd serves neither the watch nor the hashes that a shadow needs. No quorum waits for
+        // it.
+        for site in self.fleet.sites.iter_mut().filter(|site| site.is_voter) {
             announce(&format!(
                 "==> Convert a copy of the data on {}, while etcd serves.",
                 site.name

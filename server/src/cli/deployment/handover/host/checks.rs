@@ -31,6 +31,7 @@ impl Host {
                 if service.kelson.property("LoadState") == "masked" {
                     findings.problem("kelson.service is masked. Run 'systemctl unmask kelson'.");
                 }
+                service.check_installation(form, findings);
                 let setup = service.check_entry(etcd, form, findings);
                 survey.settings = setup.settings.variables.into_iter().collect();
                 survey.changes_user = form == Form::OwnUser;
@@ -67,8 +68,8 @@ impl Host {
         }
     }
 
-    /// Checks the way back, while Kelson serves.
-    pub(crate) fn check_leave(&self) -> Survey {
+    /// Checks the way back, while Kelson serves. A static pod would get etcd's `image`.
+    pub(crate) fn check_leave(&self, image: Option<&str>) -> Survey {
         let mut survey = self.survey();
         let findings = &mut survey.findings;
         let (settings, conversion) = (self.kelsons_settings(), self.conversion());
@@ -81,12 +82,8 @@ impl Host {
             Runner::Pod(pod) => {
                 pod.check(findings);
                 conversion.check(&settings, &self.data_dir, None, findings);
-                let flags = pod.kelsons_flags();
-                if !flags.is_empty() {
-                    findings.warnings.push(format!(
-                        "The manifest loses {}, which etcd would refuse.",
-                        flags.join(", ")
-                    ));
+                if let Some(image) = image {
+                    pod.check_for_etcd(image, findings);
                 }
             }
         }
@@ -124,7 +121,7 @@ impl Host {
     }
 
     /// Checks that etcd's quota and the disk have room for data of which `used_bytes` are in use.
-    fn check_room(&self, used_bytes: u64, free_bytes: u64, findings: &mut Findings) {
+    fn check_room(&self, used_bytes: u64, free_bytes: Option<u64>, findings: &mut Findings) {
         // docs/storage.md has this margin.
         let etcd_bytes = used_bytes + used_bytes / 50;
         let quota = match self
@@ -143,6 +140,13 @@ impl Host {
         }
         // The machine receives the newest member's export, and converts that.
         let needed_bytes = 2 * etcd_bytes + SPARE_BYTES;
+        let Some(free_bytes) = free_bytes else {
+            return findings.warnings.push(format!(
+                "Not checked: the free space in {}, because its file system reports no size. The conversion needs {}.",
+                self.data_dir.display(),
+                units::bytes(needed_bytes)
+            ));
+        };
         if free_bytes < needed_bytes {
             findings.problem(format!(
                 "{} has {} free, and needs {}.",

@@ -3,17 +3,20 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
+use kelson_storage::etcd::wal::Follower;
 
 use super::{Host, Runner};
 use crate::cli::deployment::handover::invocation::Invocation;
 use crate::cli::deployment::handover::paths::{self, is_same};
 use crate::cli::deployment::handover::pod::Pod;
 use crate::cli::deployment::handover::process::Process;
-use crate::cli::deployment::handover::protocol::{Options, Server};
+use crate::cli::deployment::handover::protocol::{Directories, Options, Server};
 use crate::cli::deployment::handover::service::{ORIGIN_FILE, Service, UNIT_FILE};
 use crate::cli::deployment::handover::system;
 use crate::cli::deployment::handover::unit::{KELSON, Unit, is_name_for_etcd};
+use crate::cli::deployment::handover::unit_settings::UnitSettings;
 use crate::cli::deployment::setup::settings::DEFAULT_DATA_DIR;
+use crate::import::leave;
 
 /// Returns etcd's unit: the one that the operator or an earlier move has named, or else that of the only
 /// etcd that runs.
@@ -58,7 +61,7 @@ fn without_record(
 ) -> anyhow::Result<(PathBuf, Invocation)> {
     let kelson_settings = Invocation::of_environment_file();
     let kelson_dir = kelson_settings.path("data-dir").unwrap_or_default();
-    Ok(match Invocation::of_unit(unit) {
+    Ok(match UnitSettings::of(unit).complete() {
         Some(etcd_settings) if !is_kelson_in_charge && !paths::has_member(&kelson_dir) => {
             (etcd_settings.data_dir(), etcd_settings)
         }
@@ -72,6 +75,34 @@ fn without_record(
     })
 }
 
+/// Returns the directories with data that a leave has converted and that no etcd has used, unless the etcd
+/// with `running` directories has a copy of that data. An interrupted run may have started etcd elsewhere.
+fn unused_conversion(running: &Directories) -> Option<Directories> {
+    let kelson_settings = Invocation::of_environment_file();
+    let data_dir = system::read_line(ORIGIN_FILE)
+        .map(PathBuf::from)
+        .or_else(|| kelson_settings.path("data-dir"))?;
+    let wal_dir = kelson_settings.separate_wal_dir();
+    let running_wal = running
+        .wal_dir
+        .clone()
+        .unwrap_or_else(|| running.data_dir.join("member/wal"));
+    let (running_cluster, _) = Follower::ids(&running_wal).ok()?;
+    let is_unused = leave::record_in(&data_dir)?.cluster_id != running_cluster
+        && leave::kept_copy(&data_dir, wal_dir.as_deref()).is_ok_and(|kept| kept.is_some());
+    is_unused.then_some(Directories { data_dir, wal_dir })
+}
+
+fn are_same(one: &Directories, other: &Directories) -> bool {
+    let is_one =
+        |one: &Path, other: &Path| paths::resolve(one) == paths::resolve(other) || is_same(one, other);
+    is_one(&one.data_dir, &other.data_dir)
+        && match (&one.wal_dir, &other.wal_dir) {
+            (Some(one), Some(other)) => is_one(one, other),
+            (one, other) => one == other,
+        }
+}
+
 impl Host {
     /// Finds the member. The error says why the machine has none that can be moved.
     pub(crate) fn find(options: Options) -> anyhow::Result<Self> {
@@ -79,7 +110,7 @@ impl Host {
         let has_unit = options.unit.is_some() || unit.is_blocked() || unit.process().is_some();
         let pod = if has_unit { None } else { Pod::find() };
         match pod {
-            Some(pod) => Ok(Self::of_pod(pod, options)),
+            Some(pod) => pod.check_volumes().map(|()| Self::of_pod(pod, options)),
             None => Self::of_unit(unit, options),
         }
     }
@@ -93,6 +124,7 @@ impl Host {
             settings: pod.settings.clone(),
             data_dir: pod.settings.data_dir(),
             wal_dir: pod.settings.separate_wal_dir(),
+            foreign_directories: None,
             runner: Runner::Pod(pod),
         }
     }
@@ -122,6 +154,22 @@ impl Host {
                 moved.name
             );
         }
+        let running_directories = etcds_settings
+            .as_ref()
+            .filter(|_| is_etcd_in_charge)
+            .map(|settings| Directories {
+                data_dir: settings.data_dir(),
+                wal_dir: settings.separate_wal_dir(),
+            });
+        let expected_directories = options
+            .etcd_directories
+            .clone()
+            .or_else(|| unused_conversion(running_directories.as_ref()?));
+        let foreign_directories = running_directories.filter(|running| {
+            expected_directories
+                .as_ref()
+                .is_some_and(|expected| !are_same(running, expected))
+        });
         let (etcd_dir, settings) = match (etcds_settings, system::read_line(ORIGIN_FILE)) {
             (Some(settings), _) if is_etcd_in_charge => (settings.data_dir(), settings),
             (_, Some(origin)) => (origin.into(), Invocation::of_environment_file()),
@@ -131,8 +179,11 @@ impl Host {
             ),
             _ => without_record(&unit, is_kelson_in_charge, is_etcd_in_charge)?,
         };
-        let wal_dir = settings.separate_wal_dir();
-        let mut service = Service::new(unit, &etcd_dir, wal_dir.as_deref());
+        let directories = expected_directories.unwrap_or_else(|| Directories {
+            data_dir: etcd_dir,
+            wal_dir: settings.separate_wal_dir(),
+        });
+        let mut service = Service::new(unit, &directories.data_dir, directories.wal_dir.as_deref());
         service.etcd_dir = on_mount_of(service.etcd_dir, &paths::resolve(Path::new(DEFAULT_DATA_DIR)));
         let is_etcd_running = is_etcd_in_charge && etcd.is_some();
         let data_dir = if is_etcd_running {
@@ -172,6 +223,7 @@ impl Host {
             settings,
             data_dir,
             wal_dir: service.wal_dir.clone(),
+            foreign_directories,
             runner: Runner::Service(service),
         })
     }

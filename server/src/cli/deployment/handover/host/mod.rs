@@ -10,22 +10,24 @@ use kelson_storage::etcd::wal::Follower;
 
 use super::account::Account;
 use super::client::{Member, kubeadm_login};
-use super::conversion::{self, Conversion, has_etcd_database};
+use super::conversion::{self, Conversion, QUOTA, has_etcd_database};
 use super::invocation::Invocation;
 use super::pod::Pod;
 use super::process::Process;
 use super::protocol::{
-    Data, Examination, Findings, Login, Manager, Options, Preparation, Roster, Server, State, Trace,
+    ApiServer, Data, Directories, Examination, Findings, Login, Manager, Options, Preparation, Roster,
+    Server, State, Trace,
 };
 use super::service::{Form, ORIGIN_FILE, Service};
 use super::shadow::Shadow;
+use super::unit_settings::UnitSettings;
 use super::{paths, system};
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
 use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
 use crate::config::urls::Url;
 use crate::data::data_dir;
 use crate::import::adoption::Source;
-use crate::import::leave::Leave;
+use crate::import::leave::{self, Leave};
 use crate::import::shadow_dir::BESIDE_MEMBER;
 
 /// What runs the member.
@@ -45,6 +47,8 @@ pub(super) struct Host {
     settings: Invocation,
     data_dir: PathBuf,
     wal_dir: Option<PathBuf>,
+    /// The directories of the running etcd, if they are not the member's.
+    foreign_directories: Option<Directories>,
 }
 
 impl Host {
@@ -101,26 +105,79 @@ impl Host {
             },
             _ => given.clone(),
         };
-        Member::connect(&settings, &login, data.member_id)
+        if let Some(mismatch) = self.mismatch_of_directories() {
+            bail!(mismatch);
+        }
+        Member::connect(&settings, &login, &self.options.login_urls, data.member_id)
+    }
+
+    fn mismatch_of_directories(&self) -> Option<String> {
+        let describe = |data_dir: &Path, wal_dir: &Option<PathBuf>| match wal_dir {
+            Some(wal_dir) => format!("{} with the WAL in {}", data_dir.display(), wal_dir.display()),
+            None => data_dir.display().to_string(),
+        };
+        let foreign = self.foreign_directories.as_ref()?;
+        Some(format!(
+            "etcd has started on {}, but the data is in {}",
+            describe(&foreign.data_dir, &foreign.wal_dir),
+            describe(&self.data_dir, &self.wal_dir)
+        ))
+    }
+
+    /// Says how the etcd behind `member` differs from the data directory. A member id proves nothing, because
+    /// an etcd that bootstraps an empty cluster derives the same one from its peer URL.
+    fn mismatch_of_data(&self, member: &Member) -> Option<String> {
+        let data = self.data().filter(|data| data.format == Server::Etcd)?;
+        let (cluster_id, revision) = member.cluster_and_revision();
+        if cluster_id != data.cluster_id {
+            return Some(format!(
+                "etcd serves the cluster {cluster_id:x}, but the data is that of {:x}",
+                data.cluster_id
+            ));
+        }
+        let converted = leave::record_in(&self.data_dir).filter(|left| left.cluster_id == cluster_id)?;
+        (revision < converted.revision).then(|| {
+            format!(
+                "etcd serves revision {revision}, but the converted data has revision {}",
+                converted.revision
+            )
+        })
     }
 
     pub(super) fn state(&self) -> State {
-        let status = self.member().and_then(|member| member.serving_status());
+        let member = self.member();
+        let mismatch = self
+            .mismatch_of_directories()
+            .or_else(|| self.mismatch_of_data(member.as_ref().ok()?));
+        let status = match &mismatch {
+            Some(mismatch) => Err(anyhow!(mismatch.clone())),
+            None => member.and_then(|member| member.serving_status()),
+        };
+        let urls = |name| self.settings.urls(name).iter().map(Url::to_string).collect();
+        let (api_server, etcd_dir) = match &self.runner {
+            Runner::Service(service) => (ApiServer::None, &service.etcd_dir),
+            Runner::Pod(_) => (Pod::api_server(), &self.data_dir),
+        };
         State {
             name: self.settings.name(),
-            peer_urls: self
-                .settings
-                .urls("initial-advertise-peer-urls")
-                .iter()
-                .map(Url::to_string)
-                .collect(),
+            peer_urls: urls("initial-advertise-peer-urls"),
+            client_urls: urls("advertise-client-urls"),
+            api_server,
+            etcd_directories: Directories {
+                data_dir: etcd_dir.clone(),
+                wal_dir: self.wal_dir.clone(),
+            },
+            mismatch,
             manager: match &self.runner {
                 Runner::Service(service) => Manager::Unit(service.etcd.name.clone()),
                 Runner::Pod(pod) => Manager::StaticPod(pod.etcd_image()),
             },
             in_charge: self.in_charge,
             running: self.running.map(|(server, process)| (server, process.identity())),
-            has_exited: self.has_exited,
+            has_exited: match &self.runner {
+                Runner::Service(_) => self.has_exited,
+                Runner::Pod(pod) => self.running.is_none() && pod.has_exited(),
+            },
             data: self.data(),
             trace: self.trace(),
             status: status.map_err(|cause| format!("{cause:#}")),
@@ -227,6 +284,7 @@ impl Host {
     pub(super) fn switch_to_kelson(&self) -> anyhow::Result<()> {
         // Kelson does not start while a conversion for etcd is unfinished. This finishes or discards it.
         if self.running.is_none() && self.data_dir.join("member.leaving").exists() {
+            self.finish_halt()?;
             Leave::claim(&self.data_dir, self.wal_dir.as_deref())?;
         }
         match &self.runner {
@@ -245,16 +303,22 @@ impl Host {
 
     /// Returns the settings that etcd will start with. Kelson's stand in for unknown ones.
     fn etcds_settings(&self) -> Invocation {
-        let settings = match &self.runner {
-            Runner::Service(service) => Invocation::of_unit(&service.etcd),
-            Runner::Pod(_) => None,
+        let Runner::Service(service) = &self.runner else {
+            return self.kelsons_settings();
         };
-        settings.unwrap_or_else(|| self.kelsons_settings())
+        let UnitSettings {
+            mut known,
+            is_complete,
+        } = UnitSettings::of(&service.etcd);
+        if !is_complete && known.setting(QUOTA).is_none() {
+            known.set(QUOTA, self.kelsons_settings().setting(QUOTA).as_deref());
+        }
+        known
     }
 
     /// Returns the quota that etcd will run with, unless that is its default.
     fn etcds_quota(&self) -> Option<String> {
-        self.etcds_settings().setting("quota-backend-bytes")
+        self.etcds_settings().setting(QUOTA)
     }
 
     fn check_not_forced(&self) -> anyhow::Result<()> {
@@ -286,6 +350,14 @@ impl Host {
         match &self.runner {
             Runner::Service(service) => service.halt(),
             Runner::Pod(pod) => pod.halt(),
+        }
+    }
+
+    /// Makes sure that a halted member cannot start again, before its data is read or converted.
+    pub(super) fn finish_halt(&self) -> anyhow::Result<()> {
+        match &self.runner {
+            Runner::Service(_) => Ok(()),
+            Runner::Pod(pod) => pod.finish_halt(),
         }
     }
 

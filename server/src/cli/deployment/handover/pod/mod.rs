@@ -1,21 +1,40 @@
-//! [`Pod`]: a member that kubeadm runs as a static pod. A handover exchanges the image in its manifest.
+//! [`Pod`]: a member that kubeadm runs as a static pod. A migration replaces the image in its manifest.
 //!
-//! The manifest is edited line by line, so that all else stays as kubeadm has written it.
+//! Editing the manifest in place is too slow. The kubelet delays the new pod by 10 to 15 s if the old one is
+//! still terminating. It then updates the mirror pod before it starts the container, and that request blocks
+//! for 34 s on a kube-apiserver that has no store. If kube-apiserver is not running, the request fails at
+//! once. So both directions, and their rollbacks, take these steps:
+//!
+//! 1. Park the manifests of the store and of kube-apiserver in `/etc/kelson`, and stop both processes.
+//! 2. Wait until the container runtime has stopped both pods, and then for [`SETTLING_TIME`]. The kubelet can
+//!    still start a container after its manifest was removed, so the absence of a process proves nothing.
+//!    Only now may the data be converted.
+//! 3. Install the store's new manifest, and restore that of kube-apiserver unchanged.
+//!
+//! `manifest.rs` reads and edits a manifest, `runtime.rs` calls the container runtime, `api_server.rs` parks
+//! kube-apiserver, and `checks.rs` has the checks that come first.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+mod api_server;
+mod checks;
+mod manifest;
+mod runtime;
+
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use rustix::process::Signal;
+use tokio::time::Instant;
 
+pub(super) use self::api_server::restore as restore_api_server;
+use self::manifest::Manifest;
+use self::runtime::Sandboxes;
 use super::conversion::has_etcd_database;
 use super::invocation::Invocation;
 use super::paths::{self, is_same};
 use super::process::{GRACE_TIME, Process};
-use super::protocol::{Findings, Server};
+use super::protocol::{ApiServer, KUBELET_TIMEOUT, Server};
 use super::system::{self, run};
-use crate::config::flags;
 use crate::import::shadow_dir::BESIDE_MEMBER;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
@@ -32,83 +51,46 @@ const KELSONS_MANIFEST: &str = "/etc/kelson/etcd.kelson.yaml";
 /// Holds the name of Kelson's image.
 const KELSON_IMAGE_FILE: &str = "/etc/kelson/kelson-image";
 
+/// Exists from the parking of the manifest until the pod is known to be gone. It makes the run after an
+/// interrupted one finish that wait.
+const STOPPING_FILE: &str = "/etc/kelson/etcd.stopping";
+
 /// How long a server may take to exit after SIGKILL. A disk that hangs can keep it.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long Kelson gets between SIGTERM and SIGKILL. A checkpoint shortens its conversion.
 const KELSON_GRACE_TIME: Duration = Duration::from_secs(2);
+/// How long the kubelet needs to forget a pod after the runtime has stopped it.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
+/// Pause between two calls to the runtime.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The static pod of a member.
 pub(super) struct Pod {
-    manifest: String,
+    manifest: Manifest,
     is_parked: bool,
-    /// The flags in the manifest.
+    /// The flags and the variables in the manifest.
     pub settings: Invocation,
 }
 
-/// Returns the word of a line that is an item of a list, without its quotes.
-fn item_in(line: &str) -> Option<&str> {
-    Some(line.trim().strip_prefix("- ")?.trim().trim_matches(['"', '\'']))
-}
-
-/// Returns the name of the flag that is the item in `line`.
-fn flag_in(line: &str) -> Option<&str> {
-    item_in(line)?.strip_prefix("--")?.split('=').next()
-}
-
-/// Returns the image that `line` names.
-fn image_in(line: &str) -> Option<&str> {
-    let value = line.trim().trim_start_matches("- ").strip_prefix("image:")?;
-    Some(value.trim().trim_matches(['"', '\'']))
-}
-
-/// Returns `manifest` with `image`. It gets `--shadow-dir` if `shadow_dir` is given.
-fn with_image(manifest: &str, image: &str, shadow_dir: Option<&Path>) -> String {
-    let edit = |line: &str| match (
-        image_in(line),
-        flag_in(line).zip(shadow_dir),
-        line.split_once("- "),
-    ) {
-        (Some(former), ..) => line.replacen(former, image, 1),
-        (_, Some(("data-dir", directory)), Some((indent, _))) => {
-            format!("{line}{indent}- --shadow-dir={}\n", directory.display())
-        }
-        _ => line.to_owned(),
-    };
-    manifest.split_inclusive('\n').map(edit).collect()
-}
-
-/// Returns `manifest` without the flags that etcd would refuse.
-fn without_kelsons_flags(manifest: &str) -> String {
-    let lines = manifest.split_inclusive('\n');
-    lines
-        .filter(|line| !flag_in(line).is_some_and(flags::is_only_kelsons))
-        .collect()
+fn kubelet() -> Option<Process> {
+    Process::all().find(|process| process.name() == "kubelet")
 }
 
 impl Pod {
     /// Reads the machine's manifest, if it has one.
     pub(super) fn find() -> Option<Self> {
-        let installed = fs::read_to_string(MANIFEST).ok();
+        let installed = Manifest::read(MANIFEST);
         let is_parked = installed.is_none();
-        let manifest = installed.or_else(|| fs::read_to_string(PARKED_MANIFEST).ok())?;
-        let flags = manifest
-            .lines()
-            .filter_map(item_in)
-            .filter(|word| word.starts_with("--"));
-        let settings = Invocation {
-            flags: flags.map(str::to_owned).collect(),
-            variables: Vec::new(),
-            directory: "/".into(),
-        };
+        let manifest = installed.or_else(|| Manifest::read(PARKED_MANIFEST))?;
         Some(Self {
+            settings: manifest.settings(),
             manifest,
             is_parked,
-            settings,
         })
     }
 
     fn image(&self) -> &str {
-        self.manifest.lines().find_map(image_in).unwrap_or_default()
+        self.manifest.image()
     }
 
     fn has_kelsons_image(&self) -> bool {
@@ -134,81 +116,55 @@ impl Pod {
         (!self.is_parked).then_some(if is_kelsons { Server::Kelson } else { Server::Etcd })
     }
 
-    /// Returns the server that runs with the manifest's data directory.
+    /// Returns the server that runs on the manifest's data directory.
+    ///
+    /// The directory is compared by its inode. Another pod's etcd, such as that of a hosted control plane,
+    /// can have the same flags and a volume of its own at the same path.
     pub(super) fn process(&self) -> Option<(Server, Process)> {
-        let flag = format!("--data-dir={}", self.settings.setting("data-dir")?);
+        let data_dir = self.settings.path("data-dir")?;
         let is_server = |process: &Process| {
             let words = process.command_line();
             let is_program = words
                 .first()
                 .is_some_and(|program| ["etcd", "kelson"].contains(&paths::name_of(Path::new(program))));
-            is_program && words.contains(&flag) && words[1].starts_with('-')
+            let is_subcommand = words.get(1).is_some_and(|word| !word.starts_with('-'));
+            let has_data_dir = || {
+                let own_dir = Invocation::of_process(*process).data_dir();
+                is_same(&process.path(&format!("root{}", own_dir.display())), &data_dir)
+            };
+            is_program && !is_subcommand && has_data_dir()
         };
         let process = Process::all().find(is_server)?;
         let is_kelson = paths::name_of(&process.program()?).contains("kelson");
         Some((if is_kelson { Server::Kelson } else { Server::Etcd }, process))
     }
 
-    /// Checks that the kubelet will run an edited manifest, on directories that the machine has at the same
-    /// paths.
-    pub(super) fn check(&self, findings: &mut Findings) {
-        if !Process::all().any(|process| process.name() == "kubelet") {
-            findings
-                .problem("the kubelet is not running, so nothing would start the member again. Start it.");
-        }
-        if let Err(cause) = run("crictl", &["version"]) {
-            findings.problem(format!("crictl, which pulls the image, fails: {cause:#}."));
-        }
-        let is_backup = |path: &&PathBuf| {
-            let is_read = !paths::name_of(path).starts_with('.') && *path != Path::new(MANIFEST);
-            is_read
-                && fs::read_to_string(path)
-                    .is_ok_and(|text| text.lines().any(|line| line.trim() == "component: etcd"))
-        };
-        for path in paths::entries(Path::new(MANIFEST).parent().expect("it has one"))
-            .iter()
-            .filter(is_backup)
-        {
-            findings.problem(format!(
-                "the kubelet also reads {}, and could run that pod instead. Move the file elsewhere.",
-                path.display()
-            ));
-        }
-        let process = self.process().map(|(_, process)| process);
-        let has_other_flags =
-            process.is_some_and(|process| Invocation::of_process(process).flags != self.settings.flags);
-        if self.manifest.lines().filter_map(image_in).count() != 1
-            || has_other_flags
-            || self.settings.setting("data-dir").is_none()
-        {
-            findings.problem(format!(
-                "{MANIFEST} must have one container, with the flags of the running member, one on each line."
-            ));
-        }
-        for directory in self
-            .settings
-            .path("data-dir")
-            .iter()
-            .chain(&self.settings.separate_wal_dir())
-        {
-            let in_pod = process.map(|process| process.path(&format!("root{}", directory.display())));
-            if in_pod.is_some_and(|in_pod| !is_same(&in_pod, directory)) {
-                findings.problem(format!(
-                    "the pod's {} is not the machine's. Mount that volume at its own path.",
-                    directory.display()
-                ));
-            }
-        }
+    /// Whether the runtime reports that the pod's container has exited. The program of a broken image exits
+    /// too quickly to be seen as a process.
+    pub(super) fn has_exited(&self) -> bool {
+        let pod = self.manifest.pod_name();
+        !self.is_parked
+            && Sandboxes::list()
+                .is_ok_and(|sandboxes| sandboxes.of(&pod).into_iter().any(runtime::has_exited))
     }
 
-    /// Returns the flags in the manifest that the way back removes.
-    pub(super) fn kelsons_flags(&self) -> Vec<String> {
-        let names = self
-            .manifest
-            .lines()
-            .filter_map(flag_in)
-            .filter(|name| flags::is_only_kelsons(name) && *name != "shadow-dir");
-        names.map(|name| format!("--{name}")).collect()
+    /// Returns where the kubelet's kube-apiserver runs.
+    pub(super) fn api_server() -> ApiServer {
+        let is_registered = |kubelet: Process| {
+            kubelet
+                .command_line()
+                .iter()
+                .any(|word| word.starts_with("--kubeconfig"))
+        };
+        if api_server::is_installed() {
+            ApiServer::Installed
+        } else if api_server::is_parked() {
+            ApiServer::Parked
+        } else if kubelet().is_some_and(is_registered) {
+            ApiServer::Remote
+        } else {
+            ApiServer::None
+        }
     }
 
     /// Pulls Kelson's `image` while etcd is in charge, and records both images.
@@ -216,10 +172,11 @@ impl Pod {
         if image == self.image() {
             bail!("--image names the image that etcd runs from");
         }
-        pull(image)?;
+        runtime::pull(image, self.manifest.always_pulls())?;
         system::remove(KELSONS_MANIFEST)?;
-        system::write_file(ORIGINAL_MANIFEST, 0o600, &self.manifest)?;
+        system::write_file(ORIGINAL_MANIFEST, 0o600, &self.manifest.text)?;
         system::write_file(ETCD_IMAGE_FILE, 0o644, format!("{}\n", self.image()))?;
+        system::remove(NEXT_IMAGE_FILE)?;
         system::write_file(KELSON_IMAGE_FILE, 0o644, format!("{image}\n"))
     }
 
@@ -231,45 +188,29 @@ impl Pod {
         if self.in_charge() == Some(Server::Kelson) && image != self.image() {
             system::write_file(KELSON_IMAGE_FILE, 0o644, format!("{}\n", self.image()))?;
         }
-        pull(image)?;
+        runtime::pull(image, self.manifest.always_pulls())?;
         system::write_file(NEXT_IMAGE_FILE, 0o644, format!("{image}\n"))
     }
 
-    /// Installs the manifest with Kelson's image, and kills etcd.
+    /// Replaces the pod by one with Kelson's image.
     pub(super) fn switch_to_kelson(&self) -> anyhow::Result<()> {
         let data_dir = self.settings.data_dir();
         if !paths::has_member(&data_dir) {
             bail!("{} holds no member", data_dir.display());
         }
-        let former_process = self.process();
         if self.has_kelsons_image() {
-            self.install(&self.manifest)?;
-        } else if let Ok(manifest) = fs::read_to_string(KELSONS_MANIFEST) {
-            self.install(&manifest)?;
+            self.replace_by(&self.manifest)?;
+        } else if let Some(manifest) = Manifest::read(KELSONS_MANIFEST) {
+            self.replace_by(&manifest)?;
         } else {
             let image = system::read_line(KELSON_IMAGE_FILE).context("Kelson's image is not known")?;
             let shadow_dir = Some(data_dir.join(BESIDE_MEMBER)).filter(|directory| directory.exists());
-            self.install(&with_image(&self.manifest, &image, shadow_dir.as_deref()))?;
+            self.replace_by(&self.manifest.with_image(&image, shadow_dir.as_deref()))?;
         }
-        system::remove(NEXT_IMAGE_FILE)?;
-        match former_process {
-            Some((Server::Etcd, process)) => stop(process, GRACE_TIME),
-            _ => Ok(()),
-        }
+        system::remove(NEXT_IMAGE_FILE)
     }
 
-    /// Takes the manifest away from the kubelet, and stops the server.
-    pub(super) fn halt(&self) -> anyhow::Result<()> {
-        system::write_file(PARKED_MANIFEST, 0o600, &self.manifest)?;
-        system::remove(MANIFEST)?;
-        match self.process() {
-            Some((Server::Etcd, process)) => stop(process, GRACE_TIME),
-            Some((Server::Kelson, process)) => stop(process, KELSON_GRACE_TIME),
-            None => Ok(()),
-        }
-    }
-
-    /// Installs the manifest with etcd's image.
+    /// Replaces the pod by one with etcd's image.
     pub(super) fn start_etcd(&self) -> anyhow::Result<()> {
         if !has_etcd_database(&self.settings.data_dir()) {
             bail!(
@@ -280,14 +221,94 @@ impl Pod {
         let image = system::read_line(NEXT_IMAGE_FILE).or_else(|| self.etcd_image());
         let image = image.context("etcd's image is not known")?;
         if self.has_kelsons_image() {
-            system::write_file(KELSONS_MANIFEST, 0o600, &self.manifest)?;
+            system::write_file(KELSONS_MANIFEST, 0o600, &self.manifest.text)?;
         }
-        self.install(&with_image(&without_kelsons_flags(&self.manifest), &image, None))
+        self.replace_by(&self.manifest.without_kelsons_flags().with_image(&image, None))
     }
 
-    fn install(&self, manifest: &str) -> anyhow::Result<()> {
-        system::write_file(MANIFEST, 0o600, manifest)?;
-        system::remove(PARKED_MANIFEST)
+    /// Stops the pod and kube-apiserver, and waits until the data may be converted.
+    pub(super) fn halt(&self) -> anyhow::Result<()> {
+        self.park()?;
+        self.await_removal(KUBELET_TIMEOUT)
+    }
+
+    /// Finishes a [`Self::halt`] that was interrupted, or that has timed out.
+    pub(super) fn finish_halt(&self) -> anyhow::Result<()> {
+        match self.is_parked && Path::new(STOPPING_FILE).exists() {
+            true => self.halt(),
+            false => Ok(()),
+        }
+    }
+
+    /// Makes the kubelet run `manifest` in place of the present pod.
+    fn replace_by(&self, manifest: &Manifest) -> anyhow::Result<()> {
+        let is_halted = self.is_parked && !Path::new(STOPPING_FILE).exists() && !api_server::is_installed();
+        let is_running = !self.is_parked && manifest.text == self.manifest.text && self.process().is_some();
+        if !is_halted && !is_running {
+            self.park()?;
+            // Here the wait only saves time, because the kubelet never runs two pods of one name. So a
+            // timeout is no reason to leave the node without its pods.
+            let _ = self.await_removal(EXIT_TIMEOUT);
+        }
+        system::write_file(MANIFEST, 0o600, &manifest.text)?;
+        api_server::restore()?;
+        system::remove(PARKED_MANIFEST)?;
+        system::remove(STOPPING_FILE)
+    }
+
+    fn park(&self) -> anyhow::Result<()> {
+        system::write_file(STOPPING_FILE, 0o644, "")?;
+        system::write_file(PARKED_MANIFEST, 0o600, &self.manifest.text)?;
+        system::remove(MANIFEST)?;
+        api_server::park()
+    }
+
+    /// Waits until both parked pods have been gone for [`SETTLING_TIME`], for at most `limit`.
+    fn await_removal(&self, limit: Duration) -> anyhow::Result<()> {
+        let began = Instant::now();
+        let mut gone_since = None;
+        loop {
+            match self.stop_pods(began.elapsed()) {
+                Ok(()) if gone_since.get_or_insert_with(Instant::now).elapsed() >= SETTLING_TIME => {
+                    return system::remove(STOPPING_FILE);
+                }
+                Ok(()) => {}
+                Err(cause) if began.elapsed() >= limit => return Err(cause),
+                Err(_) => gone_since = None,
+            }
+            system::pause(POLL_INTERVAL);
+        }
+    }
+
+    /// Kills what is left of the pods that were parked `elapsed` ago, and fails unless both are gone. The
+    /// kubelet sends SIGTERM by itself, but would let each server drain for 30 s.
+    fn stop_pods(&self, elapsed: Duration) -> anyhow::Result<()> {
+        let api_server_pod = api_server::manifest().map(|manifest| manifest.pod_name());
+        let remaining_pods = Sandboxes::list().map(|sandboxes| {
+            let of_api_server = api_server_pod.map(|pod| sandboxes.of(&pod)).unwrap_or_default();
+            for sandbox in &of_api_server {
+                // This fails if the container has exited meanwhile. Otherwise the next round tries again.
+                let _ = runtime::kill_containers(sandbox);
+            }
+            of_api_server.len() + sandboxes.of(&self.manifest.pod_name()).len()
+        });
+        if let Some((server, process)) = self.process() {
+            let grace_time = match server {
+                Server::Etcd => GRACE_TIME,
+                Server::Kelson => KELSON_GRACE_TIME,
+            };
+            if !process.await_exit(grace_time.saturating_sub(elapsed)) {
+                process.signal(Signal::KILL);
+                process.await_exit(EXIT_TIMEOUT);
+            }
+            bail!("the process {} does not exit", process.pid);
+        }
+        match remaining_pods? {
+            0 => Ok(()),
+            _ => Err(anyhow!(
+                "the kubelet has not stopped the pods whose manifests were removed"
+            )),
+        }
     }
 
     /// Returns the last line that a container of the pod has logged.
@@ -306,48 +327,5 @@ impl Pod {
         )?;
         // The runtime puts the time, the stream and a mark in front.
         Ok(line.splitn(4, ' ').last().unwrap_or_default().to_owned())
-    }
-}
-
-/// Has the container runtime pull `image`, unless it has it. A machine without a registry can import it.
-fn pull(image: &str) -> anyhow::Result<()> {
-    let result = run("crictl", &["inspecti", image]).or_else(|_| run("crictl", &["pull", image]));
-    result.map(drop).with_context(|| format!("cannot pull {image}"))
-}
-
-/// Ends a server whose manifest has changed. The kubelet sends SIGTERM, but would let it drain for 30 s.
-fn stop(process: Process, grace_time: Duration) -> anyhow::Result<()> {
-    // If the server exited before the kubelet had read the change, the kubelet would start it again.
-    if !process.await_exit(grace_time) {
-        process.signal(Signal::KILL);
-    }
-    if !process.await_exit(EXIT_TIMEOUT) {
-        bail!("the process {} does not exit", process.pid);
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ETCDS: &str = "spec:\n  containers:\n  - command:\n    - etcd\n    - --data-dir=/var/lib/etcd\n    - \"--name=a\"\n    \
-                         image: registry.example/etcd:3.6.4-0\n    imagePullPolicy: IfNotPresent\n";
-
-    #[test]
-    fn a_round_trip_leaves_the_manifest_as_it_was() {
-        let kelsons = with_image(ETCDS, "kelson:1", Some(Path::new("/var/lib/etcd/shadow")));
-        assert!(kelsons.contains(
-            "etcd\n    - --shadow-dir=/var/lib/etcd/shadow\n    - \"--name=a\"\n    image: kelson:1\n"
-        ));
-        let tuned = kelsons.replace("    - etcd\n", "    - etcd\n    - --compact-near-quota=true\n");
-        assert_eq!(
-            with_image(
-                &without_kelsons_flags(&tuned),
-                "registry.example/etcd:3.6.4-0",
-                None
-            ),
-            ETCDS
-        );
     }
 }

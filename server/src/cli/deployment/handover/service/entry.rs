@@ -80,6 +80,9 @@ impl Service {
             copies: BTreeMap::new(),
             settings,
         };
+        if form != Form::InPlace {
+            name_standard_streams(&mut setup.settings);
+        }
         match form {
             Form::Verbatim => self.check_verbatim(etcd, &mut setup, findings),
             Form::InPlace | Form::OwnUser => self.check_flattened(etcd, &mut setup, findings),
@@ -205,7 +208,13 @@ impl Service {
         {
             findings.problem(format!("etcd reads files that systemd gives only to {name}.service. Name their originals in its settings, and restart it."));
         }
-        let unit_settings = inheritance::settings_in(&inheritance::text_of(&self.etcd), "Service");
+        let unit_text = inheritance::text_of(&self.etcd);
+        if inheritance::has_call_filter(&unit_text) {
+            findings.notes.push(format!(
+                "kelson.service gets its own SystemCallFilter= in place of that of {name}.service, because Kelson makes other system calls."
+            ));
+        }
+        let unit_settings = inheritance::settings_in(&unit_text, "Service");
         if unit_settings
             .iter()
             .any(|(setting, _)| ["ExecStartPre", "ExecStartPost"].contains(&&**setting))
@@ -322,6 +331,21 @@ impl Service {
             }
         }
         foreign_paths
+    }
+}
+
+/// Replaces `/dev/stderr` and `/dev/stdout` among the log outputs by the names of those streams. Under
+/// Kelson's own unit they are journald's sockets, which cannot be opened by a path.
+fn name_standard_streams(settings: &mut Invocation) {
+    let outputs = settings.setting("log-outputs").unwrap_or_default();
+    let renamed = outputs.split(',').map(|output| match output {
+        "/dev/stderr" => "stderr",
+        "/dev/stdout" => "stdout",
+        other => other,
+    });
+    let renamed = renamed.collect::<Vec<_>>().join(",");
+    if renamed != outputs {
+        settings.set("log-outputs", Some(&renamed));
     }
 }
 

@@ -7,11 +7,14 @@ use std::path::Path;
 use super::files::UsedFiles;
 use super::setup::COPIES;
 use super::{FILES_FILE, ORIGIN_FILE, Service};
+use crate::cli::deployment::drop_ins::UNITS;
 use crate::cli::deployment::handover::conversion::{Conversion, has_etcd_database};
 use crate::cli::deployment::handover::invocation::Invocation;
 use crate::cli::deployment::handover::paths::{self, is_within};
 use crate::cli::deployment::handover::protocol::Findings;
+use crate::cli::deployment::handover::runnable::{check_settings, check_writable};
 use crate::cli::deployment::handover::system;
+use crate::cli::deployment::handover::unit_settings::{UnitSettings, release_of};
 use crate::cli::deployment::setup::env_file;
 use crate::config::urls::Url;
 
@@ -21,6 +24,15 @@ const UNCOMPARED: [&str; 4] = [
     "ETCD_DATA_DIR",
     "ETCD_WAL_DIR",
     "ETCD_SHADOW_DIR",
+];
+
+/// The settings of etcd on which the success of a rollback depends.
+const NEEDED: [&str; 5] = [
+    "data-dir",
+    "wal-dir",
+    "initial-advertise-peer-urls",
+    "listen-peer-urls",
+    "quota-backend-bytes",
 ];
 
 impl Service {
@@ -108,18 +120,23 @@ impl Service {
                 "the user of {name}.service does not exist. Install etcd again."
             ));
         }
-        let Some(etcd_settings) = Invocation::of_unit(&self.etcd) else {
-            return self.check_origin(findings);
-        };
+        check_writable(&[UNITS], findings);
+        let unit_settings = UnitSettings::of(&self.etcd);
+        let is_known = |name: &str| unit_settings.is_complete || unit_settings.known.setting(name).is_some();
+        let etcd_settings = &unit_settings.known;
         let kelson_settings = Invocation::of_environment_file();
-        if !self.is_etcd_dir(&etcd_settings.data_dir()) {
+        if !is_known("data-dir") {
+            self.check_origin(findings);
+        } else if !self.is_etcd_dir(&etcd_settings.data_dir()) {
             findings.problem(format!(
                 "etcd would look for its data in {}, but that belongs in {}. Correct etcd's settings, or else {ORIGIN_FILE}.",
                 etcd_settings.data_dir().display(),
                 self.etcd_dir.display()
             ));
         }
-        if etcd_settings.separate_wal_dir().as_deref().map(paths::resolve) != self.wal_dir {
+        if is_known("wal-dir")
+            && etcd_settings.separate_wal_dir().as_deref().map(paths::resolve) != self.wal_dir
+        {
             findings.problem(
                 "etcd's settings have another WAL directory than Kelson's. Correct etcd's settings.",
             );
@@ -134,7 +151,7 @@ impl Service {
                 };
                 urls.map(describe).collect::<BTreeSet<_>>()
             };
-            if comparable_urls(&etcd_settings) != comparable_urls(&kelson_settings) {
+            if is_known(setting) && comparable_urls(etcd_settings) != comparable_urls(&kelson_settings) {
                 findings.problem(format!(
                     "etcd's --{setting} are not this member's. Give etcd the value {}.",
                     kelson_settings.setting(setting).unwrap_or_default()
@@ -153,6 +170,23 @@ impl Service {
             {
                 findings.problem(format!("etcd's user cannot read {}.", path.display()));
             }
+        }
+        if !unit_settings.is_complete {
+            let unknown = NEEDED
+                .into_iter()
+                .filter(|name| !is_known(name))
+                .map(|name| format!("--{name}"));
+            let unchecked: Vec<_> = unknown
+                .chain(["any settings that the wrapper adds".to_owned()])
+                .collect();
+            return findings.warnings.push(format!(
+                "Not checked, because {name}.service starts etcd through a wrapper: {}. If etcd does not serve the converted data \
+                 or accepts no write, Kelson starts again.",
+                unchecked.join(", ")
+            ));
+        }
+        if let Some(release) = release_of(&self.etcd) {
+            check_settings(etcd_settings, release, "Correct etcd's settings.", findings);
         }
         let Ok(etcd_settings) = etcd_settings.flattened() else {
             // It is only a warning, because etcd accepts a few settings that Kelson does not.

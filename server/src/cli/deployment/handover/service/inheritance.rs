@@ -6,9 +6,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::cli::deployment::handover::invocation::quote;
+use super::setup::UNIT;
+use crate::cli::deployment::drop_ins::UNITS;
 use crate::cli::deployment::handover::paths;
-use crate::cli::deployment::handover::unit::{UNITS, Unit};
+use crate::cli::deployment::handover::unit::Unit;
+use crate::cli::deployment::setup::env_file::quote;
 
 /// The beginnings of the settings of `[Service]` that Kelson takes over.
 #[rustfmt::skip]
@@ -31,6 +33,14 @@ const PORTABLE: [&str; 18] = [
     "Limit", "Nice", "IOScheduling", "OOM",
     "NoNewPrivileges", "Protect", "Private", "Restrict", "SystemCall", "Capability", "AmbientCapabilities",
 ];
+
+/// The settings of a system call filter. etcd's filter is not inherited, because Kelson makes other calls,
+/// such as those that lower the priority of its background threads, and by default a denied call kills the
+/// process.
+const CALL_FILTER: [&str; 2] = ["SystemCallFilter", "SystemCallErrorNumber"];
+
+/// Kelson needs the families of its own unit, even if etcd does not. It reports readiness over `AF_UNIX`.
+const ADDRESS_FAMILIES: &str = "RestrictAddressFamilies";
 
 /// Gives each setting of Kelson's own unit that could deny it something the default of systemd.
 const DEFAULTS: &str = "\
@@ -133,11 +143,33 @@ pub(super) fn portable_drop_in(name: &str, text: &str) -> String {
 fn service_section(name: &str, text: &str, beginnings: &[&str]) -> String {
     let mut section = format!("[Service]\n{DEFAULTS}");
     for (setting, value) in settings_in(text, "Service") {
-        if beginnings.iter().any(|start| setting.starts_with(start)) {
+        if beginnings.iter().any(|start| setting.starts_with(start)) && !CALL_FILTER.contains(&&*setting) {
             section += &format!("{setting}={}\n", expand(&value, name));
         }
     }
+    // A later line adds its families to a list of allowed ones, and removes them from a list of denied ones.
+    let mut own_settings = Vec::new();
+    own_settings.extend(is_set(text, ADDRESS_FAMILIES).then_some(ADDRESS_FAMILIES));
+    own_settings.extend(CALL_FILTER.into_iter().filter(|_| has_call_filter(text)));
+    for (setting, value) in settings_in(UNIT, "Service") {
+        if own_settings.contains(&&*setting) {
+            section += &format!("{setting}={value}\n");
+        }
+    }
     section
+}
+
+/// Whether the unit with `text` filters system calls, so that Kelson gets its own filter.
+pub(super) fn has_call_filter(text: &str) -> bool {
+    is_set(text, CALL_FILTER[0])
+}
+
+/// Whether `text` has the setting `name`, and does not reset it with an empty value afterwards.
+fn is_set(text: &str, name: &str) -> bool {
+    let last = settings_in(text, "Service")
+        .into_iter()
+        .rfind(|(setting, _)| setting == name);
+    last.is_some_and(|(_, value)| !value.is_empty())
 }
 
 /// Expands the specifiers in `value` that stand for parts of the unit's `name`, since Kelson's unit has
@@ -166,7 +198,6 @@ fn expand(value: &str, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::deployment::handover::service::setup::UNIT;
 
     #[test]
     fn no_restriction_of_kelsons_own_unit_remains() {
@@ -183,6 +214,30 @@ mod tests {
                 "{setting}"
             );
         }
+    }
+
+    #[test]
+    fn etcds_sandbox_cannot_kill_kelson_or_block_its_notification() {
+        let added =
+            |lines: &str| portable_drop_in("etcd", &format!("[Service]\n{lines}")).replace(DEFAULTS, "");
+        let filter = added("SystemCallFilter=@system-service\nSystemCallFilter=~@privileged @resources\n");
+        assert!(
+            filter.contains("SystemCallFilter=@system-service\nSystemCallErrorNumber=E")
+                && !filter.contains('~'),
+            "{filter}"
+        );
+        for families in ["AF_INET AF_INET6", "~AF_UNIX"] {
+            let text = added(&format!("RestrictAddressFamilies={families}\n"));
+            let lines: Vec<_> = text.lines().collect();
+            assert!(
+                lines[1].ends_with(families) && lines[2].contains(" AF_UNIX"),
+                "{text}"
+            );
+        }
+        assert_eq!(
+            added("SystemCallFilter=@basic-io\nSystemCallFilter=\n"),
+            "[Service]\n"
+        );
     }
 
     #[test]

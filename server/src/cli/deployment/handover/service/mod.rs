@@ -20,12 +20,14 @@ use anyhow::{Context, bail};
 pub(super) use self::setup::{Form, other_packaged_release, replaced_settings};
 use super::account::Account;
 use super::conversion::has_etcd_database;
-use super::invocation::{Invocation, quote};
+use super::invocation::Invocation;
 use super::paths::{self, ENVIRONMENT_FILE, is_same};
 use super::process::Process;
 use super::protocol::Findings;
 use super::system;
 use super::unit::{self, KELSON, Unit};
+use crate::cli::deployment::drop_ins::INHERITED as DROP_IN;
+use crate::cli::deployment::setup::env_file::quote;
 use crate::cli::deployment::setup::settings::DEFAULT_DATA_DIR;
 
 /// Holds the path by which etcd has opened its data, so that the way back can refuse a directory in which
@@ -36,8 +38,6 @@ pub(super) const UNIT_FILE: &str = "/etc/kelson/etcd-unit";
 /// Lists the files that etcd opens apart from its data, as lines of `r PATH` and `w PATH`, so that the way
 /// back can check them.
 const FILES_FILE: &str = "/etc/kelson/etcd-files";
-/// The drop-in that adapts Kelson's unit to the member.
-const DROP_IN: &str = "from-etcd.conf";
 
 /// The two units of a member, and its directories.
 #[derive(Clone)]

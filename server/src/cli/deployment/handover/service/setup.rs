@@ -8,11 +8,15 @@ use anyhow::Context;
 
 use super::files::UsedFiles;
 use super::{DROP_IN, FILES_FILE, ORIGIN_FILE, Service, UNIT_FILE, inheritance};
+use crate::cli::deployment::drop_ins::UNITS;
 use crate::cli::deployment::handover::account::Account;
-use crate::cli::deployment::handover::invocation::{Invocation, environment_file, quote, variable_of};
+use crate::cli::deployment::handover::invocation::{Invocation, environment_file, variable_of};
 use crate::cli::deployment::handover::paths::{self, ENVIRONMENT_FILE};
+use crate::cli::deployment::handover::protocol::Findings;
+use crate::cli::deployment::handover::runnable::check_writable;
 use crate::cli::deployment::handover::system::{self, run};
-use crate::cli::deployment::handover::unit::{self, KELSON, UNITS};
+use crate::cli::deployment::handover::unit::{self, KELSON};
+use crate::cli::deployment::setup::env_file::quote;
 use crate::cli::deployment::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE};
 use crate::config::flags::{self, Flag, usage};
 
@@ -23,6 +27,7 @@ pub(super) const UNIT: &str = include_str!("kelson.service");
 /// whose files `kelson cluster pull` copies to the workstation.
 pub(super) const COPIES: &str = "/etc/kelson-tls";
 
+const LOCAL_BINARIES: &str = "/usr/local/bin";
 const LOCAL_BINARY: &str = "/usr/local/bin/kelson";
 const PACKAGED_BINARY: &str = "/usr/bin/kelson";
 
@@ -102,11 +107,31 @@ pub(crate) fn other_packaged_release() -> Option<String> {
         .then(|| format!("The package's {PACKAGED_BINARY} stays in use, and is another release ({line})."))
 }
 
+/// Whether a migration installs this program, because no package provides the one that the unit runs.
+fn installs_binary() -> bool {
+    Path::new(LOCAL_BINARY).exists() || !Path::new(PACKAGED_BINARY).exists()
+}
+
 impl Service {
+    /// Checks that [`Self::install`] and [`Self::configure`] can write their files for a move in `form`.
+    pub(crate) fn check_installation(&self, form: Form, findings: &mut Findings) {
+        let mut directories = vec![CONFIG_DIRECTORY, UNITS];
+        directories.extend((form != Form::InPlace).then_some(DEFAULT_DATA_DIR));
+        if installs_binary() {
+            directories.push(LOCAL_BINARIES);
+            if paths::forbids_programs(Path::new(LOCAL_BINARIES)) {
+                findings.problem(format!(
+                    "{LOCAL_BINARIES} is mounted with noexec, so Kelson could not start from there."
+                ));
+            }
+        }
+        check_writable(&directories, findings);
+    }
+
     /// Installs this program and its unit, unless a package has done so. The unit is blocked and disabled.
     pub(crate) fn install(&self, form: Form) -> anyhow::Result<()> {
         self.kelson.block()?;
-        if Path::new(LOCAL_BINARY).exists() || !Path::new(PACKAGED_BINARY).exists() {
+        if installs_binary() {
             system::write_file(LOCAL_BINARY, 0o755, fs::read(system::own_path()?)?)?;
         }
         if form != Form::InPlace && Account::named(KELSON, &[]).is_none() {

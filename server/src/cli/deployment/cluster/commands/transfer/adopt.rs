@@ -2,11 +2,10 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::bail;
 
-use super::{CERTIFICATES, Invocation, MACHINES, kubeadm_advice, open, parse_image};
+use super::{CERTIFICATES, Invocation, MACHINES, is_stacked, kubeadm_advice, open, parse_image};
 use crate::base::version::UNOPTIMIZED_BUILD;
 use crate::cli::common::arguments::Arguments;
 use crate::cli::common::command::{Command, Takes};
@@ -19,6 +18,7 @@ use crate::cli::deployment::cluster::run::tell;
 use crate::cli::deployment::cluster::transfer::checks::{self, Report};
 use crate::cli::deployment::cluster::transfer::decide::Step;
 use crate::cli::deployment::cluster::transfer::fleet::Fleet;
+use crate::cli::deployment::cluster::transfer::outage::Outage;
 use crate::cli::deployment::cluster::transfer::run::{Beginning, Ending, Transfer};
 use crate::cli::deployment::handover::environment_file;
 use crate::cli::deployment::handover::protocol::{Findings, Manager, Preparation, Server, State};
@@ -52,15 +52,12 @@ const MIB: u64 = 1 << 20;
 const SHADOW_THRESHOLD_BYTES: u64 = 100 * MIB;
 /// The free space that a member needs besides the copies of its data.
 const SPARE_BYTES: u64 = 256 * MIB;
-/// The outage above which Kubernetes' controllers restart, and Patroni may demote its primary.
-const HARMLESS_OUTAGE: Duration = Duration::from_secs(10);
 
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut invocation = Invocation::read(arguments, Server::Kelson)?;
     let image = arguments.typed("image", parse_image)?;
     let follows_members = false;
-    let mut fleet = Fleet::connect(&invocation.addresses, &invocation.access, follows_members)?;
-    let machines_mark = invocation.check_directory(&mut fleet)?;
+    let (mut fleet, machines_mark) = invocation.connect(follows_members)?;
     if !fleet
         .world()
         .is_ready_to_move(invocation.unfinished_transfer().is_some())
@@ -114,15 +111,11 @@ fn resume(
         return Ok(None);
     }
     fleet.lock()?;
-    let mut transfer = Transfer::new(
-        fleet,
-        Server::Kelson,
-        invocation.root.clone(),
-        invocation.unfinished_transfer(),
-    );
+    let mut transfer = invocation.transfer(fleet, Server::Kelson, invocation.unfinished_transfer());
     match transfer.carry_out()? {
         Ending::Serves(others) if others.is_empty() && transfer.memory.goal == Server::Etcd => {
-            tell("etcd serves again, so the move begins again.\n")?;
+            tell("etcd serves again, so the move begins again.")?;
+            tell("")?;
             Ok(Some(transfer.fleet))
         }
         ending => finish(invocation, &transfer, ending, image).map(|()| None),
@@ -187,7 +180,7 @@ fn begin(
     }
     fleet.lock()?;
     let no_record = None;
-    let mut transfer = Transfer::new(fleet, Server::Kelson, invocation.root.clone(), no_record);
+    let mut transfer = invocation.transfer(fleet, Server::Kelson, no_record);
     transfer.beginning = Some(Beginning {
         directory: Some(directory),
         snapshot,
@@ -205,10 +198,11 @@ fn begin(
 /// Whether the data is large enough for shadows, and every machine has the space for one.
 fn has_shadows(fleet: &Fleet, report: &mut Report) -> bool {
     let bytes = fleet.database_bytes();
-    let has_space = report
-        .surveys
-        .values()
-        .all(|survey| survey.free_bytes >= 2 * bytes + SPARE_BYTES);
+    let has_space = report.surveys.values().all(|survey| {
+        survey
+            .free_bytes
+            .is_none_or(|free_bytes| free_bytes >= 2 * bytes + SPARE_BYTES)
+    });
     if bytes > SHADOW_THRESHOLD_BYTES && !has_space {
         let text = "With free space of twice the database's size on every machine, the data would be converted while etcd serves.";
         report.findings.notes.push(text.to_owned());
@@ -305,17 +299,6 @@ fn snapshot_path(invocation: &Invocation) -> PathBuf {
         .expect("a directory has finitely many entries")
 }
 
-/// Returns the time in which no client can write. `docs/performance.md` has the measurements.
-fn estimate_outage(fleet: &Fleet, preparation: &Preparation) -> Duration {
-    let seconds_to_start = if fleet.has_static_pods() { 4 } else { 2 };
-    let bytes_per_second = if preparation.has_shadow {
-        512 * MIB
-    } else {
-        32 * MIB
-    };
-    Duration::from_secs(seconds_to_start + fleet.database_bytes() / bytes_per_second)
-}
-
 /// Returns the plan, and adds its warnings to `report`.
 fn describe(
     invocation: &Invocation,
@@ -353,19 +336,16 @@ fn describe(
     steps.push(
         "Compare the hashes with etcd's. If Kelson does not serve correctly, go back to etcd.".to_owned(),
     );
-    let outage = estimate_outage(fleet, preparation);
     let mut lines = plan::numbered(&steps);
-    lines.push(format!("Clients will wait for about {} s. If this command is interrupted then, the cluster can stay down until you run it again.", outage.as_secs()));
+    lines.extend(
+        Outage::estimate(fleet, Server::Kelson, preparation.has_shadow).announce(&mut report.findings),
+    );
     if preparation.image.is_none() {
         lines.push("Afterwards, a playbook for etcd no longer changes the settings, and must not change the members. Use 'kelson cluster' for both.".to_owned());
         match binary.build {
             Some(UNOPTIMIZED_BUILD) => report.findings.warnings.extend(binary.build_notice()),
             _ => lines.extend(binary.build_notice()),
         }
-    }
-    if outage > HARMLESS_OUTAGE {
-        let text = "In an outage of more than 10 s, Kubernetes' controllers restart, and Patroni may demote its primary. Pause Patroni first.";
-        report.findings.warnings.push(text.to_owned());
     }
     lines
 }
@@ -392,7 +372,10 @@ fn finish(
             .into_iter()
             .collect::<Vec<_>>();
         if transfer.fleet.has_static_pods() {
-            lines.extend(kubeadm_advice(image.unwrap_or_default()));
+            lines.extend(kubeadm_advice(
+                image.unwrap_or_default(),
+                is_stacked(&transfer.fleet),
+            ));
         }
         lines.push(format!(
             "To go back to etcd, run 'kelson cluster leave {}'.",

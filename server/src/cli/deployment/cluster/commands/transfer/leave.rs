@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::anyhow;
 
-use super::{CERTIFICATES, Invocation, MACHINES, parse_image};
+use super::{CERTIFICATES, Invocation, MACHINES, is_stacked, parse_image};
 use crate::cli::common::arguments::Arguments;
 use crate::cli::common::command::{Command, Takes};
 use crate::cli::common::flag::Flag;
@@ -14,8 +14,8 @@ use crate::cli::deployment::cluster::desired::record::Record;
 use crate::cli::deployment::cluster::plan;
 use crate::cli::deployment::cluster::run::{Consent, tell};
 use crate::cli::deployment::cluster::transfer::checks;
-use crate::cli::deployment::cluster::transfer::fleet::Fleet;
-use crate::cli::deployment::cluster::transfer::run::{Ending, Transfer};
+use crate::cli::deployment::cluster::transfer::outage::Outage;
+use crate::cli::deployment::cluster::transfer::run::Ending;
 use crate::cli::deployment::handover::protocol::{Findings, Manager, Request, Server};
 
 const NEVER_MOVED: &str = "None of the machines that respond has run Kelson. If a playbook has rebuilt them, their etcd LACKS THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";
@@ -36,10 +36,9 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let invocation = Invocation::read(arguments, Server::Etcd)?;
+    let mut invocation = Invocation::read(arguments, Server::Etcd)?;
     let follows_members = true;
-    let mut fleet = Fleet::connect(&invocation.addresses, &invocation.access, follows_members)?;
-    invocation.check_directory(&mut fleet)?;
+    let (mut fleet, _) = invocation.connect(follows_members)?;
     let world = fleet.world();
     let mut lines = checks::states(&fleet);
     // A cluster that has left, and whose machines were then rebuilt one by one, looks the same. So the run
@@ -59,7 +58,14 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             return invocation.agree(&lines, &findings).map(drop);
         }
     }
-    if world.is_etcd_in_charge() && world.other_than(&world.serving(Server::Etcd)).is_empty() {
+    // An interrupted run may have started etcd, but has not verified it.
+    let is_unverified = invocation
+        .unfinished_transfer()
+        .is_some_and(|record| record.goal == Server::Etcd);
+    if !is_unverified
+        && world.is_etcd_in_charge()
+        && world.other_than(&world.serving(Server::Etcd)).is_empty()
+    {
         if invocation.consent != Consent::DryRun {
             Record::delete(&invocation.root)?;
         }
@@ -67,7 +73,6 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         return lines.iter().try_for_each(|line| tell(line));
     }
 
-    let mut findings = checks::of_leave(&mut fleet).findings;
     let recorded_image = fleet.states().find_map(|state| match &state.manager {
         Manager::StaticPod(image) => image.clone(),
         Manager::Unit(_) => None,
@@ -76,6 +81,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         .typed("image", parse_image)?
         .or(recorded_image)
         .filter(|_| fleet.has_static_pods());
+    let mut findings = checks::of_leave(&mut fleet, image.clone()).findings;
     if fleet.has_static_pods() && image.is_none() {
         findings.problem("No machine knows etcd's image. Pass it with --image.");
     }
@@ -100,12 +106,14 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             [
                 "Stop and disable Kelson, on all machines at once.",
                 "Give every machine the data of the newest log, in etcd's format.",
-                "Start etcd. If one of these steps fails, start Kelson again.",
+                "Start etcd, and check that each member serves that data and accepts writes.",
+                "If one of these steps fails, start Kelson again.",
             ]
             .map(str::to_owned),
         );
         lines.extend(plan::numbered(&steps));
-        lines.push("Clients wait until etcd serves. If this command is interrupted, the cluster stays down until you run it again.".to_owned());
+        let has_shadows = false;
+        lines.extend(Outage::estimate(&fleet, Server::Etcd, has_shadows).announce(&mut findings));
     }
     if !invocation.agree(&lines, &findings)? {
         return Ok(());
@@ -121,12 +129,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         });
         results.into_iter().collect::<anyhow::Result<()>>()?;
     }
-    let mut transfer = Transfer::new(
-        fleet,
-        Server::Etcd,
-        invocation.root.clone(),
-        invocation.unfinished_transfer(),
-    );
+    let mut transfer = invocation.transfer(fleet, Server::Etcd, invocation.unfinished_transfer());
     transfer.write_record()?;
     let ending = transfer.carry_out()?;
     let has_left = matches!(ending, Ending::Serves(_)) && transfer.memory.goal == Server::Etcd;
@@ -135,7 +138,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         tell(
             "Kelson's files stay in member.kelson in the data directory. Delete them when you no longer need them.",
         )?;
-        if image.is_some() {
+        if is_stacked(&transfer.fleet) {
             tell("Now take Kelson's image and flags out of kubeadm's ClusterConfiguration.")?;
         }
     } else if transfer.memory.has_turned {

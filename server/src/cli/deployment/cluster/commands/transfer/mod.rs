@@ -18,6 +18,7 @@ use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
 use crate::cli::deployment::cluster::desired::checked_address;
 use crate::cli::deployment::cluster::desired::record::{Record, TransferRecord};
 use crate::cli::deployment::cluster::run::{Consent, ask, tell};
+use crate::cli::deployment::cluster::transfer::api_servers;
 use crate::cli::deployment::cluster::transfer::fleet::{Access, Fleet, MACHINES_MAX};
 use crate::cli::deployment::cluster::transfer::run::{Ending, Transfer};
 use crate::cli::deployment::handover::is_name_for_etcd;
@@ -47,6 +48,8 @@ struct Invocation {
     root: PathBuf,
     /// The directory as a word of a command line.
     quoted_root: String,
+    /// The command line without the password, for a message.
+    command: String,
     addresses: Vec<String>,
     access: Access,
     consent: Consent,
@@ -91,8 +94,9 @@ impl Invocation {
         }
         let ssh_user = arguments
             .supplied("ssh-user")
-            .or(known.as_ref().map(|known| &*known.ssh_user))
-            .unwrap_or("root");
+            .or(known.as_ref().map(|known| &*known.ssh_user));
+        let is_default_user = ssh_user.is_none();
+        let ssh_user = ssh_user.unwrap_or("root");
         check_login(ssh_user).map_err(syntax_error)?;
         let unit = arguments.typed("unit", |name| match name.trim_end_matches(".service") {
             name if is_name_for_etcd(name) => Ok(name.to_owned()),
@@ -102,15 +106,18 @@ impl Invocation {
             unit,
             is_in_place: goal == Server::Kelson && arguments.is_set("in-place")?,
             login: read_login(arguments, &directory, known.as_ref(), goal)?,
+            ..Options::default()
         };
         let first_member = directory.members()?.into_iter().next();
         let mark = first_member.map(|name| directory.read_if_present(&format!("{name}/{CLUSTER_ID_FILE}")));
         Ok(Self {
             root: root.to_owned(),
             quoted_root: shell_word(&arguments.operands[0]),
+            command: command_line(arguments, goal),
             addresses,
             access: Access {
                 ssh_user: ssh_user.to_owned(),
+                is_default_user,
                 binary: Binary::new(arguments.path(BINARY.name), Recipients::All)?,
                 options,
             },
@@ -119,6 +126,22 @@ impl Invocation {
             cluster_mark: mark.transpose()?.flatten(),
             has_directory: known.is_some(),
         })
+    }
+
+    /// Logs in at the machines, and checks that they belong to the cluster directory. Returns them with their
+    /// `cluster.id`. `follows_members` is that of [`Fleet::connect`].
+    fn connect(&mut self, follows_members: bool) -> anyhow::Result<(Fleet, Option<Vec<u8>>)> {
+        let mut fleet = Fleet::connect(&self.addresses, &mut self.access, follows_members)?;
+        let mark = self.check_directory(&mut fleet)?;
+        if self.consent != Consent::DryRun {
+            api_servers::restore_leftovers(&mut fleet)?;
+        }
+        Ok((fleet, mark))
+    }
+
+    /// Begins a run towards `goal`, which continues the one in `record` if that is given.
+    fn transfer(&self, fleet: Fleet, goal: Server, record: Option<TransferRecord>) -> Transfer {
+        Transfer::new(fleet, goal, self.root.clone(), self.command.clone(), record)
     }
 
     fn unfinished_transfer(&self) -> Option<TransferRecord> {
@@ -274,6 +297,29 @@ impl Invocation {
     }
 }
 
+/// Returns the command as a shell reads it, without a password.
+fn command_line(arguments: &Arguments, goal: Server) -> String {
+    let is_adoption = goal == Server::Kelson;
+    let mut words = vec![format!(
+        "kelson cluster {}",
+        if is_adoption { "adopt" } else { "leave" }
+    )];
+    words.extend(arguments.operands.iter().map(|operand| shell_word(operand)));
+    for name in ["image", "ssh-user", "unit", "binary", "cacert", "cert", "key"] {
+        words.extend(
+            arguments
+                .given(name)
+                .map(|value| format!("--{name} {}", shell_word(value))),
+        );
+    }
+    let user = arguments.given("user").and_then(|user| user.split(':').next());
+    words.extend(user.map(|name| format!("--user {}", shell_word(name))));
+    words.extend(
+        (is_adoption && arguments.is_set("in-place").unwrap_or_default()).then(|| "--in-place".to_owned()),
+    );
+    words.join(" ")
+}
+
 /// Reads root's credentials. A move to Kelson takes etcd's from the `ETCDCTL_*` variables. Otherwise, as in
 /// the other commands, only a flag takes the place of the directory's files, which `known` names.
 fn read_login(
@@ -315,9 +361,23 @@ fn parse_image(text: &str) -> Result<String, &'static str> {
     }
 }
 
+/// Whether a member shares its node with kube-apiserver. Otherwise kubeadm calls the store external.
+fn is_stacked(fleet: &Fleet) -> bool {
+    fleet.states().any(|state| state.api_server.is_local())
+}
+
 /// Returns the lines that tell kubeadm to keep `image`, which ends with `/etcd` and a tag.
-fn kubeadm_advice(image: &str) -> Vec<String> {
-    let mut lines = vec!["Now run 'kubectl -n kube-system edit configmap kubeadm-config', and set these in the ClusterConfiguration:".to_owned()];
+fn kubeadm_advice(image: &str, is_stacked: bool) -> Vec<String> {
+    if !is_stacked {
+        return vec![
+            "These hosts run no kube-apiserver, so the store is external, and the cluster's kubeadm-config needs no change.".to_owned(),
+            "If you generate their manifests again, use Kelson's image; see docs/kubernetes.md#kubeadm.".to_owned(),
+        ];
+    }
+    let mut lines = vec![
+        "Once kube-apiserver is back, run 'kubectl -n kube-system edit configmap kubeadm-config'.".to_owned(),
+        "Unless the ClusterConfiguration has etcd.external, set these in it:".to_owned(),
+    ];
     let (repository, tag) = image.rsplit_once("/etcd:").unwrap_or(("REPOSITORY", "TAG"));
     lines.extend(["  etcd:", "    local:"].map(str::to_owned));
     lines.extend([

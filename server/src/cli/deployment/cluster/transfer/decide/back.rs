@@ -3,6 +3,10 @@
 //! etcd starts only on a majority of stopped voters whose data has one cluster id. Such a majority has every
 //! acknowledged write: one of its members has logged the write, and none converts data that is older than its
 //! own log.
+//!
+//! A healthy etcd is not yet a success, because its settings may have changed since the migration. Each
+//! member must serve the converted data, and accept a write. If one does not, Kelson adopts the data again.
+//! That keeps the writes which the other members have accepted meanwhile.
 
 use super::{Memory, Next, Step, World};
 use crate::cli::deployment::handover::protocol::{Log, Server, State};
@@ -154,13 +158,23 @@ fn conversion(world: &World, memory: &Memory, cluster: Option<u64>) -> Option<Ne
 /// Starts etcd on the machines that have the data of `cluster`, and on no other.
 fn start(world: &World, memory: &Memory, cluster: u64) -> Next {
     let members = holders(world, Some(cluster));
+    let is_complete = world.other_than(&members).is_empty();
+    let mismatched = world.matching(|state| state.mismatch.is_some());
+    let mut unfit = mismatched.clone();
+    unfit.extend(memory.write_refusals.keys());
+    if !unfit.is_empty() && is_complete && memory.may_reject_etcd {
+        return Next::Turn(memory.describe(world, &unfit));
+    }
     let strangers = world.matching(|state| {
         !is_halted(state) && state.cluster_of(Server::Etcd).is_some_and(|own| own != cluster)
     });
     let mut idle = world.matching(|state| state.in_charge != Some(Server::Etcd) || !state.runs(Server::Etcd));
-    idle.retain(|machine| members.contains(machine));
+    idle.retain(|machine| {
+        members.contains(machine) && !memory.attempts.contains(&(Step::StopMismatched, *machine))
+    });
     if let Some(step) = memory
         .step_once(Step::Halt, strangers)
+        .or_else(|| memory.step_once(Step::StopMismatched, mismatched))
         .or_else(|| memory.step_once(Step::StartEtcd, idle))
     {
         return step;
@@ -172,9 +186,21 @@ fn start(world: &World, memory: &Memory, cluster: u64) -> Next {
     if !awaited.is_empty() && can_serve && !world.is_stalled {
         return Next::Wait(awaited);
     }
-    let others = world.other_than(&serving);
+    // The rollback of a failed migration only restores the etcd from before, with any alarm that it had.
+    if !memory.has_turned
+        && let Some(step) = memory.step_once(Step::TryWrite, world.voters_among(serving.clone()))
+    {
+        return step;
+    }
+    let is_verified = |machine: &usize| {
+        let has_no_result =
+            memory.attempts.contains(&(Step::TryWrite, *machine)) && memory.failures.contains_key(machine);
+        !has_no_result && !memory.write_refusals.contains_key(machine)
+    };
+    let verified: Vec<_> = serving.iter().copied().filter(is_verified).collect();
+    let others = world.other_than(&verified);
     let cause = || format!("etcd does not serve: {}", memory.describe(world, &others));
-    match (serving.is_empty(), world.other_than(&members).is_empty()) {
+    match (verified.is_empty(), serving.is_empty() && is_complete) {
         (false, _) => Next::Done(others),
         // Kelson can adopt the data again, but only together with all members.
         (true, true) => memory.give_up(cause()),

@@ -56,6 +56,10 @@ pub(crate) enum Step {
     /// Converts that export for etcd.
     ConvertFromExport,
     StartEtcd,
+    /// Checks that etcd accepts a write.
+    TryWrite,
+    /// Halts an etcd that has started on other data than the cluster's, so that it acknowledges no writes.
+    StopMismatched,
 }
 
 /// What a run does next. Numbers are indexes of [`World::machines`].
@@ -74,11 +78,13 @@ pub(crate) enum Next {
 }
 
 /// What a step has found out on one machine.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) enum Outcome {
     Done,
     Log(Log),
     WrongHash,
+    /// The member accepts no write, for this reason.
+    RefusesWrites(String),
 }
 
 /// What a run knows beyond the machines' states. Nothing of it outlasts the run.
@@ -87,6 +93,9 @@ pub(crate) struct Memory {
     pub goal: Server,
     /// Whether the run goes to the other server if that of its goal does not come to serve.
     may_turn: bool,
+    /// Whether the run returns to Kelson from an etcd that has other data or accepts no write. Unlike
+    /// `may_turn`, this also holds if an interrupted `leave` has started that etcd.
+    may_reject_etcd: bool,
     pub has_turned: bool,
     /// Whether the run has found no trace of an earlier one.
     was_ready_at_start: bool,
@@ -99,12 +108,15 @@ pub(crate) struct Memory {
     logs: BTreeMap<usize, Log>,
     has_export: bool,
     wrong_hashes: BTreeSet<usize>,
+    /// Why a member accepts no write.
+    write_refusals: BTreeMap<usize, String>,
 }
 
 impl Memory {
-    /// Begins a run towards `goal` in `world`. `is_unfinished` says that the directory records a run which
-    /// has not ended.
-    pub(crate) fn new(goal: Server, world: &World, is_unfinished: bool) -> Self {
+    /// Begins a run towards `goal` in `world`. `unfinished` is the goal of a run that the directory records
+    /// and that has not ended.
+    pub(crate) fn new(goal: Server, world: &World, unfinished: Option<Server>) -> Self {
+        let is_unfinished = unfinished.is_some();
         let may_turn = match goal {
             // An outage of a cluster that has long been Kelson's is no reason to leave.
             Server::Kelson => is_unfinished || !world.is_adopted(),
@@ -115,6 +127,7 @@ impl Memory {
         };
         Self {
             was_ready_at_start: world.is_ready_to_move(is_unfinished),
+            may_reject_etcd: goal == Server::Etcd && (may_turn || unfinished == Some(Server::Etcd)),
             ..Self::towards(goal, may_turn)
         }
     }
@@ -123,6 +136,7 @@ impl Memory {
         Self {
             goal,
             may_turn,
+            may_reject_etcd: false,
             has_turned: false,
             was_ready_at_start: false,
             staying: None,
@@ -131,6 +145,7 @@ impl Memory {
             logs: BTreeMap::new(),
             has_export: false,
             wrong_hashes: BTreeSet::new(),
+            write_refusals: BTreeMap::new(),
         }
     }
 
@@ -163,6 +178,9 @@ impl Memory {
             }
             (_, Outcome::WrongHash) => {
                 self.wrong_hashes.insert(machine);
+            }
+            (_, Outcome::RefusesWrites(cause)) => {
+                self.write_refusals.insert(machine, cause);
             }
             (Step::Export, _) => self.has_export = true,
             (Step::Convert, _) if is_unused => {
@@ -201,6 +219,7 @@ impl Memory {
         world.machines[machine].state.is_err()
             || world.machines[machine].has_exited
             || self.failures.contains_key(&machine)
+            || self.attempts.contains(&(Step::StopMismatched, machine))
     }
 
     /// Says why the members of `machines` do not serve correctly.
@@ -216,6 +235,19 @@ impl Memory {
                 (Err(cause), _) => format!("{name} cannot be asked ({cause})"),
                 (_, Some(cause)) => format!("{name}: {cause}"),
                 _ if self.wrong_hashes.contains(index) => format!("{name} has another hash than etcd had"),
+                _ if self.write_refusals.contains_key(index) => {
+                    format!("{name} accepts no write ({})", self.write_refusals[index])
+                }
+                (
+                    Ok(State {
+                        mismatch: Some(mismatch),
+                        ..
+                    }),
+                    _,
+                ) => format!("{name}: {mismatch}"),
+                _ if self.attempts.contains(&(Step::StopMismatched, *index)) => {
+                    format!("{name} is stopped, because its etcd started on other data than the cluster's")
+                }
                 _ if *has_exited => format!("the member of {name} has exited"),
                 (Ok(State { in_charge: None, .. }), _) => {
                     format!("{name} is stopped, because its data is not that of the others")

@@ -40,10 +40,12 @@ enum End {
 /// number of decisions apart from repeated waits.
 fn run(model: &mut Model, goal: Server, fault: Option<(usize, Fault)>) -> (End, usize) {
     let mut lost = Vec::new();
-    let mut memory = Memory::new(goal, &model.observe(&lost, false), model.has_record);
+    let mut memory = Memory::new(goal, &model.observe(&lost, false), model.record);
     let (mut decisions, mut waits) = (0, 0);
     model.is_checked = false;
-    model.has_record |= goal == Server::Etcd;
+    if goal == Server::Etcd {
+        model.record = Some(goal);
+    }
     loop {
         let next = decide(&model.observe(&lost, waits > PATIENCE), &memory);
         waits = if matches!(next, Next::Wait(_)) {
@@ -59,7 +61,9 @@ fn run(model: &mut Model, goal: Server, fault: Option<(usize, Fault)>) -> (End, 
         assert!(decisions < 100 && waits < 2 * PATIENCE, "the run does not end");
         match next {
             Next::Do(step, machines) => {
-                model.has_record |= step == Step::Backup;
+                if step == Step::Backup {
+                    model.record = Some(goal);
+                }
                 for machine in machines {
                     let is_cut_short = match fault {
                         Some(Fault::Loss(victim) | Fault::Disconnection(victim)) => victim == machine,
@@ -69,10 +73,13 @@ fn run(model: &mut Model, goal: Server, fault: Option<(usize, Fault)>) -> (End, 
                 }
             }
             Next::Wait(_) => model.pass_time(),
-            Next::Turn(_) => memory.turn(),
+            Next::Turn(_) => {
+                memory.turn();
+                model.record = Some(memory.goal);
+            }
             Next::Stay(cause) => memory.staying = Some(cause),
             Next::Done(others) => {
-                model.has_record = false;
+                model.record = None;
                 assert_eq!(model.server(), Some(memory.goal));
                 return (End::Done(memory.goal, others.len()), decisions);
             }
@@ -100,7 +107,7 @@ fn run(model: &mut Model, goal: Server, fault: Option<(usize, Fault)>) -> (End, 
 /// Runs the command towards `goal` as an operator does. `adopt` begins again if it has first returned to
 /// etcd.
 fn complete(model: &mut Model, goal: Server) -> End {
-    let is_resumed = !model.observe(&[], false).is_ready_to_move(model.has_record);
+    let is_resumed = !model.observe(&[], false).is_ready_to_move(model.record.is_some());
     match run(model, goal, None).0 {
         End::Done(Server::Etcd, 0) if goal == Server::Kelson && is_resumed => run(model, goal, None).0,
         end => end,
@@ -174,6 +181,7 @@ fn either_command_ends_the_outage(model: &Model, case: &str) {
         let mut model = model.clone();
         for host in &mut model.hosts {
             let needs_start = host.broken.take().is_some() || !host.is_on;
+            (host.starts_empty_etcd, host.exceeds_etcds_quota) = (false, false);
             (host.refuses_conversion, host.has_wrong_hash) = (false, false);
             if needs_start {
                 host.boot();
@@ -300,6 +308,51 @@ fn a_fault_during_the_undo_loses_nothing() {
             either_command_ends_the_outage(&model, case)
         });
     }
+}
+
+/// The faults of an etcd that starts, and must not count as a success.
+const UNFIT_ETCDS: [fn(&mut Model); 3] = [
+    |model| model.hosts[0].starts_empty_etcd = true,
+    |model| {
+        model
+            .hosts
+            .iter_mut()
+            .for_each(|host| host.starts_empty_etcd = true)
+    },
+    |model| model.hosts[0].exceeds_etcds_quota = true,
+];
+
+#[test]
+fn an_etcd_with_other_data_or_without_space_leads_back_to_kelson_even_after_an_interruption() {
+    for (spoiler, spoil) in UNFIT_ETCDS.into_iter().enumerate() {
+        for (shape, seed) in SHAPES.into_iter().zip(0..) {
+            let mut before = cluster_before(Server::Etcd, shape, seed);
+            spoil(&mut before);
+            let mut model = before.clone();
+            let (end, decisions) = run(&mut model, Server::Etcd, None);
+            assert_eq!(end, End::Done(Server::Kelson, 0), "spoiler {spoiler}, {shape:?}");
+            settle(&mut model);
+            for number in 0..decisions {
+                let case = format!("spoiler {spoiler}, {shape:?}, decision {number}");
+                let mut model = before.clone();
+                run(&mut model, Server::Etcd, Some((number, Fault::Interruption)));
+                either_command_ends_the_outage(&model, &case);
+                let end = complete(&mut model, Server::Etcd);
+                settle(&mut model);
+                assert_ne!(end, End::Done(Server::Etcd, 0), "{case}");
+                assert!(!model.hosts.iter().any(model::Host::runs_empty_etcd), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_empty_etcd_is_stopped_if_kelson_cannot_return() {
+    let mut model = cluster_before(Server::Etcd, (3, 0), 0);
+    assert_eq!(complete(&mut model, Server::Etcd), End::Done(Server::Etcd, 0));
+    model.hosts[0].starts_empty_etcd = true;
+    assert_eq!(complete(&mut model, Server::Etcd), End::Done(Server::Etcd, 1));
+    assert!(!model.hosts[0].runs_empty_etcd());
 }
 
 #[test]

@@ -8,7 +8,9 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::super::{Machine, Outcome, Step, World};
-use crate::cli::deployment::handover::protocol::{Data, Log, Manager, Server, State, Status, Trace};
+use crate::cli::deployment::handover::protocol::{
+    ApiServer, Data, Directories, Log, Manager, Server, State, Status, Trace,
+};
 
 /// A log, as the term and the unique number of each entry.
 type Entries = Vec<(u64, u64)>;
@@ -36,6 +38,10 @@ pub(super) struct Host {
     /// Whether `kelson leave` fails.
     pub refuses_conversion: bool,
     pub has_wrong_hash: bool,
+    /// Whether etcd's settings name another, empty data directory.
+    pub starts_empty_etcd: bool,
+    /// Whether the data exceeds etcd's quota.
+    pub exceeds_etcds_quota: bool,
     is_voter: bool,
     is_prepared: bool,
     is_etcd_blocked: bool,
@@ -64,6 +70,10 @@ impl Host {
             (false, false) => Some(Server::Etcd),
             (false, true) => None,
         }
+    }
+
+    pub(super) fn runs_empty_etcd(&self) -> bool {
+        self.is_on && self.starts_empty_etcd && self.running == Some(Server::Etcd)
     }
 
     fn apply(&mut self, change: Change) {
@@ -151,8 +161,8 @@ pub(super) struct Model {
     pub hosts: Vec<Host>,
     /// Whether the present run has checked all machines.
     pub is_checked: bool,
-    /// Whether the directory records an unfinished run.
-    pub has_record: bool,
+    /// The goal of the unfinished run that the directory records.
+    pub record: Option<Server>,
     export: Option<Entries>,
     acknowledged: Vec<u64>,
     /// The leader, with its server and its cluster.
@@ -170,6 +180,8 @@ impl Model {
             broken: None,
             refuses_conversion: false,
             has_wrong_hash: false,
+            starts_empty_etcd: false,
+            exceeds_etcds_quota: false,
             is_voter: index < voters,
             is_prepared: false,
             is_etcd_blocked: false,
@@ -185,7 +197,7 @@ impl Model {
         Self {
             hosts: (0..voters + learners).map(host).collect(),
             is_checked: false,
-            has_record: false,
+            record: None,
             export: None,
             acknowledged: Vec::new(),
             leader: None,
@@ -215,6 +227,7 @@ impl Model {
         let peers_of = |own: &Host| {
             self.hosts_where(|host| {
                 host.running == Some(own.files.format)
+                    && !host.runs_empty_etcd()
                     && (host.files.format, host.files.cluster) == (own.files.format, own.files.cluster)
             })
         };
@@ -320,6 +333,10 @@ impl Model {
             let state = State {
                 name: format!("m{index}"),
                 peer_urls: Vec::new(),
+                client_urls: Vec::new(),
+                api_server: ApiServer::None,
+                etcd_directories: Directories::default(),
+                mismatch: host.runs_empty_etcd().then(|| "another directory".to_owned()),
                 manager: Manager::Unit("etcd".to_owned()),
                 in_charge: host.in_charge(),
                 running: host.running.map(|server| (server, String::new())),
@@ -375,7 +392,10 @@ impl Model {
                 &[]
             }
             Step::Compare if host.has_wrong_hash => return Ok(Outcome::WrongHash),
-            Step::Compare => &[],
+            Step::TryWrite if host.exceeds_etcds_quota => {
+                return Ok(Outcome::RefusesWrites("no space".to_owned()));
+            }
+            Step::Compare | Step::TryWrite => &[],
             Step::Examine => return Ok(Outcome::Log(host.log())),
             Step::Convert => return host.convert(None),
             Step::ConvertFromExport => return host.convert(Some(self.export.as_ref().expect("an export"))),
@@ -386,8 +406,12 @@ impl Model {
             Step::Switch => {
                 let stops_serving_etcd =
                     self.server() == Some(Server::Etcd) && self.serving().contains(&index);
+                let is_unfit = self
+                    .hosts
+                    .iter()
+                    .any(|host| host.starts_empty_etcd || host.exceeds_etcds_quota);
                 assert!(
-                    self.is_checked || !stops_serving_etcd,
+                    self.is_checked || !stops_serving_etcd || is_unfit,
                     "etcd stops before all checks have passed"
                 );
                 assert!(self.hosts[index].is_prepared);
@@ -398,7 +422,7 @@ impl Model {
                     Start(Server::Kelson),
                 ]
             }
-            Step::Halt => {
+            Step::Halt | Step::StopMismatched => {
                 assert!(
                     self.server() != Some(Server::Etcd) || !self.serving().contains(&index),
                     "a member of a serving etcd is halted"
