@@ -111,7 +111,6 @@ def test_files_that_only_etcd_can_use_are_refused(member):
         member.changes_nothing(f"{MOVE} --check", text or PASSED, 1 if text else 0)
 
 
-@pytest.mark.xfail(strict=True, reason="Kelson cannot open /dev/stderr, because the standard error of its unit is the journal's socket")
 def test_a_log_on_dev_stderr_keeps_working(member):
     member.run("install -m 644 -o etcd /dev/null /run/output")
     member.restart_etcd(flags=[*FLAGS, "--log-outputs", "/dev/stderr"], service="StandardError=append:/run/output\n")

@@ -79,11 +79,12 @@ def test_leave_returns_to_kelson_from_an_empty_or_a_full_etcd(lab, members):
     exceed_quota(layout)
     expect("Not checked, because etcd.service starts etcd through a wrapper", layout.run(f"{LEAVE} --dry-run"))
     for setting, cause in [
-        ("ETCD_DATA_DIR=/var/lib/etcd/other", "etcd has started on /var/lib/etcd/other"),
+        # An empty etcd exits if it finds that its peers already know it.
+        ("ETCD_DATA_DIR=/var/lib/etcd/other", "etcd has started on /var/lib/etcd/other" if members == 1 else "m1"),
         (f"ETCD_QUOTA_BACKEND_BYTES={QUOTA_BYTES}", "accepts no write"),
     ]:
         host.write("/etc/etcd/hidden", f"{setting}\n")
-        expect(cause, layout.fails(LEAVE, "etcd has not taken over"))
+        expect(cause, layout.fails(LEAVE, "etcd has not taken over").splitlines()[-1])
         layout.serves("kelson")
     host.write("/etc/etcd/hidden", "")
     layout.run(LEAVE)

@@ -186,6 +186,17 @@ fn start(world: &World, memory: &Memory, cluster: u64) -> Next {
     if !awaited.is_empty() && can_serve && !world.is_stalled {
         return Next::Wait(awaited);
     }
+    let unhealthy = world.other_than(&serving);
+    let has_only_exits = !unhealthy.is_empty()
+        && unhealthy
+            .iter()
+            .all(|machine| world.machines[*machine].has_exited);
+    if has_only_exits && is_complete && memory.may_reject_etcd && memory.was_kelson_healthy {
+        return Next::Turn(format!(
+            "etcd does not serve: {}",
+            memory.describe(world, &unhealthy)
+        ));
+    }
     // The rollback of a failed migration only restores the etcd from before, with any alarm that it had.
     if !memory.has_turned
         && let Some(step) = memory.step_once(Step::TryWrite, world.voters_among(serving.clone()))

@@ -96,6 +96,10 @@ pub(crate) struct Memory {
     /// Whether the run returns to Kelson from an etcd that has other data or accepts no write. Unlike
     /// `may_turn`, this also holds if an interrupted `leave` has started that etcd.
     may_reject_etcd: bool,
+    /// Whether Kelson was healthy on every machine when the run started. Only then is it worth returning from
+    /// an etcd that has a quorum but fails on some members, because Kelson needs all voters to adopt the
+    /// data.
+    was_kelson_healthy: bool,
     pub has_turned: bool,
     /// Whether the run has found no trace of an earlier one.
     was_ready_at_start: bool,
@@ -128,6 +132,7 @@ impl Memory {
         Self {
             was_ready_at_start: world.is_ready_to_move(is_unfinished),
             may_reject_etcd: goal == Server::Etcd && (may_turn || unfinished == Some(Server::Etcd)),
+            was_kelson_healthy: world.other_than(&world.serving(Server::Kelson)).is_empty(),
             ..Self::towards(goal, may_turn)
         }
     }
@@ -137,6 +142,7 @@ impl Memory {
             goal,
             may_turn,
             may_reject_etcd: false,
+            was_kelson_healthy: false,
             has_turned: false,
             was_ready_at_start: false,
             staying: None,

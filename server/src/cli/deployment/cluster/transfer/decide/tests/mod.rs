@@ -347,6 +347,18 @@ fn an_etcd_with_other_data_or_without_space_leads_back_to_kelson_even_after_an_i
 }
 
 #[test]
+fn one_etcd_that_exits_leads_back_to_kelson_unless_kelson_was_unhealthy() {
+    let mut model = cluster_before(Server::Etcd, (3, 0), 0);
+    model.hosts[0].broken = Some(Server::Etcd);
+    assert_eq!(complete(&mut model, Server::Etcd), End::Done(Server::Kelson, 0));
+    settle(&mut model);
+    model.hosts[1].broken = Some(Server::Kelson);
+    model.hosts[1].boot();
+    assert_eq!(complete(&mut model, Server::Etcd), End::Done(Server::Etcd, 1));
+    settle(&mut model);
+}
+
+#[test]
 fn an_empty_etcd_is_stopped_if_kelson_cannot_return() {
     let mut model = cluster_before(Server::Etcd, (3, 0), 0);
     assert_eq!(complete(&mut model, Server::Etcd), End::Done(Server::Etcd, 0));

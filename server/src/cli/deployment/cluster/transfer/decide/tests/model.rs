@@ -406,10 +406,9 @@ impl Model {
             Step::Switch => {
                 let stops_serving_etcd =
                     self.server() == Some(Server::Etcd) && self.serving().contains(&index);
-                let is_unfit = self
-                    .hosts
-                    .iter()
-                    .any(|host| host.starts_empty_etcd || host.exceeds_etcds_quota);
+                let is_unfit = self.hosts.iter().any(|host| {
+                    host.starts_empty_etcd || host.exceeds_etcds_quota || host.broken == Some(Server::Etcd)
+                });
                 assert!(
                     self.is_checked || !stops_serving_etcd || is_unfit,
                     "etcd stops before all checks have passed"
