@@ -7,11 +7,12 @@ the storage thread holds a lock across them that readers need. Such a wait also 
 import base64
 import os
 import random
-import shlex
 import signal
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 
@@ -78,34 +79,40 @@ def longest_wait(request, pause, member, stop):
     return longest
 
 
+@contextmanager
+def delayed(member, calls, trace):
+    """Delays `calls` on the database of a running member. The member's start is not delayed, because it reads the whole file."""
+    command = ["strace", "-qq", "-f", "-o", trace, "-P", member.data / "member/snap/db", "-e", f"trace={calls}"]
+    command += ["-e", f"inject={calls}:delay_enter={int(DELAY_SECONDS * 1e6)}", "-p", str(member.pid)]
+    with subprocess.Popen(command) as strace:
+        try:
+            yield
+        finally:
+            strace.terminate()
+    assert "DELAYED" in trace.read_text(), "the member never made this call"
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("calls", ["pwrite64", "pread64", "fdatasync,fsync", "sync_file_range", "ftruncate", "fallocate"])
 def test_no_client_waits_for_a_batch_of_slow_calls(calls, scratch):
     require("strace")
-    identity = loopback("m")
-    with Member(kelson(), identity, [identity], directory=scratch) as member:
+    identity, stop = loopback("m"), threading.Event()
+    with Member(kelson(), identity, [identity], directory=scratch) as member, ThreadPoolExecutor() as pool:
         member.await_reads()
         revision = fragment(member)
+        # The restart empties the member's caches.
         member.stop(signal.SIGTERM)
-        member.await_exit(60)
-
-    trace, wrapper = scratch / "trace", scratch / "slow-kelson"
-    strace = ["strace", "-D", "-f", "--seccomp-bpf", "-o", trace, "-P", member.data / "member/snap/db", "-e", f"trace={calls}"]
-    strace += ["-e", f"inject={calls}:delay_enter={int(DELAY_SECONDS * 1e6)}", kelson()]
-    wrapper.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, strace))} "$@"\n')
-    wrapper.chmod(0o755)
-    stop = threading.Event()
-    with Member(wrapper, identity, [identity], directory=scratch) as member, ThreadPoolExecutor() as pool:
-        member.await_reads(180)
-        load = [pool.submit(longest_wait, request, pause, member, stop) for request, pause in [(overwrite, 0.2), (compare_old_values, 0.01)]]
-        others = [pool.submit(longest_wait, request, 0.01, member, stop) for request in [put_another_key, read_an_absent_key]]
-        try:
-            time.sleep(RUN_SECONDS / 4)
-            member.endpoint.call("/v3/kv/compaction", {"revision": revision}, 60)
-            time.sleep(RUN_SECONDS * 3 / 4)
-        finally:
-            stop.set()
-        waits = [future.result() for future in others + load]
+        member.start()
+        member.await_reads()
+        with delayed(member, calls, scratch / "trace"):
+            load = [pool.submit(longest_wait, request, pause, member, stop) for request, pause in [(overwrite, 0.2), (compare_old_values, 0.01)]]
+            others = [pool.submit(longest_wait, request, 0.01, member, stop) for request in [put_another_key, read_an_absent_key]]
+            try:
+                time.sleep(RUN_SECONDS / 4)
+                member.endpoint.call("/v3/kv/compaction", {"revision": revision}, 60)
+                time.sleep(RUN_SECONDS * 3 / 4)
+            finally:
+                stop.set()
+            waits = [future.result() for future in others + load]
     print(f"the longest waits of a put, a read, the overwrites and the comparisons: {[round(wait, 2) for wait in waits]} s")
-    assert "DELAYED" in trace.read_text(), "the member never made this call"
     assert max(waits[: len(others)]) < CALLS_MAX * DELAY_SECONDS
