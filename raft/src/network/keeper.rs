@@ -158,28 +158,24 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
     /// source address is tried too, so a wrong address delays nothing.
     async fn dial(&self, backoff: &mut Backoff) -> Connection {
         let url_failed = Notify::new();
-        let first_dial = backoff.next_dial.max(Instant::now());
-        let by_source = async {
-            // The URLs get a head start, because they are what the operator has configured.
-            let head_start_ends = first_dial + self.context.redial_after;
-            drop(tokio::time::timeout_at(head_start_ends, url_failed.notified()).await);
-            self.dial_sources().await
-        };
         tokio::select! {
             biased;
             connection = self.dial_urls(backoff, &url_failed) => connection,
-            connection = by_source => connection,
+            connection = self.dial_sources(&url_failed) => connection,
         }
     }
 
     /// Dials the address from which the peer has most recently connected, until the peer responds there.
-    async fn dial_sources(&self) -> Connection {
+    async fn dial_sources(&self, url_failed: &Notify) -> Connection {
         let sources = &self.context.sources;
         let mut pause = REDIAL_PAUSE_MIN;
         loop {
             let source = sources.next(self.peer, None).await;
             let address = source.address;
             let attempt = async {
+                // The URLs go first, because they are what the operator has configured. Their earlier
+                // failures do not count, since the peer may have only just started.
+                drop(tokio::time::timeout(self.context.redial_after, url_failed.notified()).await);
                 let connection = self.dial_source(source).await;
                 if connection.is_none() {
                     tokio::time::sleep(pause).await;
@@ -225,7 +221,7 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
                 Err(_) if self.link.session().is_some() => {}
                 Err(error) => self.observe.lock()(Event::DialFailed(&error)),
             }
-            failed.notify_one();
+            failed.notify_waiters();
         }
     }
 }

@@ -324,6 +324,8 @@ impl Pods {
             ),
             format!("--initial-cluster=m0={},m1={}", url("m0.test"), url("m1.test")),
             "--peer-skip-client-san-verification".to_owned(),
+            // A URL counts as slow after half of this time.
+            "--election-timeout=2000".to_owned(),
         ];
         if let Some(root) = &self.root {
             let directory = self.host.scratch.path().join(format!("tls{number}"));
@@ -409,4 +411,18 @@ async fn a_source_address_that_leads_to_another_member_changes_nothing() {
     let log = m0.stop().await;
     let is_about_guess = |line: &&serde_json::Value| line.to_string().contains("mismatch");
     assert_eq!(log.iter().find(is_about_guess), None);
+}
+
+#[tokio::test]
+async fn a_restart_at_the_same_address_needs_no_source_address() {
+    let Some((pods, m0)) = Pods::without_m1(None).await else {
+        return;
+    };
+    pods.dial_m0_from("10.0.0.11").await;
+    for _ in 0..3 {
+        let mut m1 = pods.start(1, "10.0.0.11", "m1.test");
+        m1.line(READY).await;
+        m1.stop().await;
+    }
+    assert!(m0.stop().await.iter().all(|line| line["msg"] != BY_SOURCE));
 }
