@@ -14,7 +14,7 @@ use kelson_proto::health::health_client::HealthClient;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use crate::api::client::{Client, Dialer, cause, within};
 use crate::cli::common::connection::{certificate_advice, is_refused, setup_mistake};
@@ -179,10 +179,11 @@ async fn rank(client: &Client, preference: Preference) -> Result<Rank, Status> {
 pub(super) async fn probe(client: &Client) -> Result<Option<StatusResponse>, Status> {
     if has_password(client) {
         let request = requiring_leader(Request::new(HealthCheckRequest::default()));
-        return HealthClient::new(client.channel())
-            .check(request)
-            .await
-            .map(|_| None);
+        return match HealthClient::new(client.channel()).check(request).await {
+            // etcd's gRPC proxy has no health service, and passes on all other calls.
+            Err(failure) if failure.code() != Code::Unimplemented => Err(failure),
+            _ => Ok(None),
+        };
     }
     let request = requiring_leader(client.request(StatusRequest {}));
     match client.maintenance().status(request).await {
