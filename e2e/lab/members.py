@@ -119,6 +119,11 @@ class Member:
             self._process = self._host.call(spawn) if self._host else spawn()
         self.should_run = True
 
+    @property
+    def pid(self) -> int:
+        """The id of the member's current process."""
+        return self._process.pid
+
     def stop(self, number: signal.Signals) -> None:
         """Sends SIGKILL or SIGTERM, and does not wait."""
         self._unasked_exits = self.unasked_exits()
@@ -155,7 +160,7 @@ class Member:
     def cpu_seconds(self) -> float:
         """Returns the user and system time of the running process."""
         # proc_pid_stat(5): utime and stime are fields 14 and 15, and the name in parentheses is field 2.
-        fields = Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(")")[2].split()
+        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def await_reads(self, seconds: float = STARTUP_SECONDS) -> None:
