@@ -32,7 +32,7 @@ def run_suite(*words: str | Path, variables: Mapping[str, str | Path] | None = N
     The suite gets a process group of its own, so that no server outlives it after a timeout or Ctrl-C.
     """
     environment = {**os.environ, "PATH": search_path(), **(variables or {})}
-    process = subprocess.Popen(words, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
+    process = subprocess.Popen(words, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, process_group=0)
     try:
         status = process.wait(SUITE_TIMEOUT_SECONDS)
     finally:
