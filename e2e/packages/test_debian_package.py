@@ -17,13 +17,13 @@ EDITS = {
     "edited": "echo 'name: edited' >> /etc/kelson/kelson.yaml; echo ETCD_QUOTA_BACKEND_BYTES=123456789 >> /etc/kelson/kelson.env",
     "deleted": "rm /etc/kelson/kelson.yaml; echo ETCD_NAME=edited > /etc/kelson/kelson.env",
 }
-# A process of release 0.8 exits with 0 after SIGTERM. This drop-in gives the server that behavior, so the tests need no build of that release.
-EXITS_WITH_ZERO = """[Service]
-NotifyAccess=all
-ExecStart=
-ExecStart=/bin/sh -c 'trap "kill $$!; wait; exit 0" TERM; /usr/bin/kelson & wait'
-RestartSec=100ms
+# A process of release 0.8 exits with 0 after SIGTERM. This wrapper gives the server that behavior, so the tests need no build of that release.
+EXITS_WITH_ZERO = """#!/bin/sh
+trap 'kill $!; wait; exit 0' TERM
+/usr/bin/kelson &
+wait
 """
+WRAPPED = "[Service]\nNotifyAccess=all\nExecStart=\nExecStart=/opt/old-kelson\nRestartSec=100ms\n"
 
 
 @pytest.fixture
@@ -111,7 +111,8 @@ def test_an_upgrade_and_a_rollback_restart_nothing_and_keep_the_configuration(ho
 
 def test_a_process_of_release_0_8_keeps_its_restarts_until_the_next_start(host):
     dpkg.install(host, package_of_release("0.8.0"))
-    host.write("/etc/systemd/system/kelson.service.d/old.conf", EXITS_WITH_ZERO)
+    host.write("/opt/old-kelson", EXITS_WITH_ZERO, 0o755)
+    host.write("/etc/systemd/system/kelson.service.d/old.conf", WRAPPED)
     # The package's command must not keep systemd from running a later one of the operator.
     host.write("/etc/systemd/system/kelson.service.d/zzzz.conf", "[Service]\nExecStartPre=+/bin/sh -c 'echo start >> /run/starts'\n")
     start_and_write(host)
