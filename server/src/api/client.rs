@@ -1,5 +1,6 @@
 //! [`Client`]: calls to a running cluster of Kelson or etcd, for the subcommands and for discovery.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::lease_client::LeaseClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use kelson_raft::network::transport::Transport;
+use kelson_raft::network::transport::Halves;
 use tokio::runtime::Handle;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
@@ -63,11 +64,16 @@ impl Access {
     }
 }
 
+/// For each URL that is dialed, the host names and addresses of which the server's certificate must have one.
+/// The likeliest comes first. Any other URL is verified by its own host.
+pub(crate) type ServerHosts = BTreeMap<Url, Vec<String>>;
+
 /// Dials as members dial each other, so that it accepts the same keys, chains and Unix sockets.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub access: Arc<Access>,
     transport: Arc<PeerTransport>,
+    server_hosts: Arc<ServerHosts>,
 }
 
 impl Dialer {
@@ -86,13 +92,49 @@ impl Dialer {
         Ok(Self {
             access: Arc::new(access.clone()),
             transport: Arc::new(transport),
+            server_hosts: Arc::default(),
         })
+    }
+
+    /// Sets the names that are verified at URLs which lead to a server indirectly, such as through a tunnel.
+    pub(crate) fn set_server_hosts(&mut self, server_hosts: ServerHosts) {
+        self.server_hosts = Arc::new(server_hosts);
+    }
+
+    /// Connects to `url`, with one handshake for each of its hosts until one succeeds. The error is that of
+    /// the first handshake.
+    async fn connect(&self, url: &Url) -> io::Result<Halves> {
+        let with_host = |host: &String| {
+            let host = if host.contains(':') {
+                format!("[{host}]")
+            } else {
+                host.clone()
+            };
+            Url::parse(&format!("{}://{host}:{}", url.scheme().name(), url.port())).ok()
+        };
+        let hosts = self.server_hosts.get(url).into_iter().flatten();
+        let named_urls: Vec<_> = hosts.filter_map(with_host).collect();
+        let refusal = match self
+            .transport
+            .connect_to(named_urls.first().unwrap_or(url), url)
+            .await
+        {
+            // rustls reports a refused certificate as `InvalidData`.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => error,
+            result => return result,
+        };
+        for named_url in named_urls.iter().skip(1) {
+            if let Ok(halves) = self.transport.connect_to(named_url, url).await {
+                return Ok(halves);
+            }
+        }
+        Err(refusal)
     }
 
     /// Opens a connection to `url`.
     pub(crate) async fn dial(self, url: Url) -> io::Result<impl Read + Write + Send + Unpin + 'static> {
         let limit = self.access.dial_timeout.unwrap_or(Duration::MAX);
-        let connected = tokio::time::timeout(limit, self.transport.connect(url.as_str())).await;
+        let connected = tokio::time::timeout(limit, self.connect(&url)).await;
         let late = |_| io::Error::other(format!("no connection within {limit:?}"));
         let (reader, writer) = connected.map_err(late)??;
         Ok(TokioIo::new(tokio::io::join(reader, writer)))

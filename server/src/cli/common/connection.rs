@@ -262,18 +262,26 @@ pub(crate) fn certificate_advice(
     }
 }
 
-/// The remedy in the result of [`ca_mistake`]. A command without that flag replaces it.
+/// Whether a call to `url` has failed with `error` because one side has refused the other in TLS. A
+/// connection that breaks right after the handshake counts too, for the reason in [`certificate_advice`].
+pub(crate) fn is_tls_failure(url: &Url, error: &(dyn Error + Send + Sync + 'static)) -> bool {
+    let mut kinds = causes(error).filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
+    url.is_tls() && (is_broken(error) || kinds.any(|kind| kind == io::ErrorKind::InvalidData))
+}
+
+/// The remedy for an [`untrusted_issuer`], in the commands that have that flag.
 pub(crate) const CA_REMEDY: &str = "give --cacert the CA that has signed the member's certificate";
 
-/// Returns the cause of `error` with its remedy, if no trusted CA has signed the member's certificate.
-pub(crate) fn ca_mistake(error: &(dyn Error + 'static)) -> Option<String> {
+/// Returns the cause of `error` if no trusted CA has signed the member's certificate.
+pub(crate) fn untrusted_issuer(error: &(dyn Error + 'static)) -> Option<String> {
     // The words are those of rustls. The signature is bad if a trusted CA has the same name as the right one.
     let is_untrusted = |text: &String| text.contains("UnknownIssuer") || text.contains("BadSignature");
-    let cause = causes(error)
-        .map(ToString::to_string)
-        .filter(is_untrusted)
-        .last()?;
-    Some(format!("{cause} ({CA_REMEDY})"))
+    causes(error).map(ToString::to_string).filter(is_untrusted).last()
+}
+
+/// Returns the [`untrusted_issuer`] of `error` with its remedy.
+pub(crate) fn ca_mistake(error: &(dyn Error + 'static)) -> Option<String> {
+    untrusted_issuer(error).map(|cause| format!("{cause} ({CA_REMEDY})"))
 }
 
 /// Returns the real cause of `error` if that is the CA, or the scheme of `url`. The libraries report only

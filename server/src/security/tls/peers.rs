@@ -191,7 +191,7 @@ fn client_config(
 impl PeerTransport {
     /// Connects to the socket of `destination`, and verifies the peer's certificate against the name in
     /// `url`.
-    async fn connect_to(&self, url: &Url, destination: &Url) -> io::Result<Halves> {
+    pub(crate) async fn connect_to(&self, url: &Url, destination: &Url) -> io::Result<Halves> {
         let socket = if url.is_tcp() {
             Socket::Tcp(socket::dial(destination.authority(), self.source).await?)
         } else {

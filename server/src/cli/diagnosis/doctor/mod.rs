@@ -21,6 +21,7 @@ mod tests;
 use std::io::Write;
 
 use self::finding::Diagnosis;
+use crate::api::client::ServerHosts;
 use crate::base::runtime::Runtime;
 use crate::cli::common::arguments::Arguments;
 use crate::cli::common::command::{Command, Takes};
@@ -41,9 +42,17 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+    examine(arguments, ServerHosts::new())
+}
+
+/// Runs the command with endpoints at which `server_hosts` are verified, such as the tunnels of
+/// `kelson cluster`.
+pub(crate) fn examine(arguments: &Arguments, server_hosts: ServerHosts) -> Result<(), CommandError> {
     let is_json = arguments.choice("write-out", &["simple", "json", "table"])? == "json";
     let access = connection::access(arguments)?;
-    let survey = Runtime::new()?.block_on(survey::survey(&Reports::new(&access)?, &access.endpoints));
+    let mut reports = Reports::new(&access)?;
+    reports.set_server_hosts(server_hosts);
+    let survey = Runtime::new()?.block_on(survey::survey(&reports, &access.endpoints));
     let diagnosis = Diagnosis::new(&survey.reports, diagnosis::diagnose(&survey));
     print(&if is_json {
         diagnosis.json()

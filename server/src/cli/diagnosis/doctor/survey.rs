@@ -58,7 +58,7 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
                 member_id: None,
                 wait: *wait,
             }),
-            Err(NoReport::Failed(cause)) => survey.failed_endpoints.push((url.clone(), cause)),
+            Err(cause) => survey.failed_endpoints.push((url.clone(), cause.to_string())),
         }
     }
     let Some(newest) = survey.newest() else {

@@ -10,9 +10,11 @@ use http_body_util::{BodyExt, Full, Limited};
 use kelson_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 
-use crate::api::client::{Access, Dialer};
+use crate::api::client::{Access, Dialer, ServerHosts};
 use crate::base::escape::{QUERY_VALUE_ESCAPES, percent_encoded};
-use crate::cli::common::connection::{certificate_advice, setup_mistake};
+use crate::cli::common::connection::{
+    CA_REMEDY, certificate_advice, is_tls_failure, setup_mistake, untrusted_issuer,
+};
 use crate::config::urls::Url;
 use crate::frontend::http::wait::Wait;
 use crate::frontend::status_page::report::{Failure, Login, Report, Session};
@@ -29,6 +31,13 @@ pub(crate) enum NoReport {
     /// The member does not serve clients yet.
     #[error("the member does not serve yet: {}", .0.explain().0)]
     Waits(Box<Wait>),
+    /// No trusted CA has signed the member's certificate.
+    #[error("{0} ({CA_REMEDY})")]
+    UntrustedIssuer(String),
+    /// The member is running, but TLS has failed or the member has denied the request. That says nothing
+    /// about its health.
+    #[error("{0}")]
+    Rejected(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -47,6 +56,11 @@ impl Reports {
             dialer: Dialer::for_http(access).map_err(anyhow::Error::msg)?,
             tokens: Mutex::default(),
         })
+    }
+
+    /// See [`Dialer::set_server_hosts`].
+    pub(crate) fn set_server_hosts(&mut self, server_hosts: ServerHosts) {
+        self.dialer.set_server_hosts(server_hosts);
     }
 
     /// Returns the report of the first endpoint that serves one. The error has the cause for each endpoint.
@@ -74,16 +88,22 @@ impl Reports {
         let result = result.map_err(|_| NoReport::Failed(format!("no response within {limit:?}")))?;
         let error = match result.map_err(|error| error.downcast()) {
             Ok(report) => return Ok(report),
-            Err(Ok(waits)) => return Err(*waits),
+            Err(Ok(no_report)) => return Err(*no_report),
             Err(Err(error)) => error,
         };
-        Err(NoReport::Failed(
-            setup_mistake(url, &*error).await.unwrap_or_else(|| {
-                let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
-                causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-                    + &certificate_advice(&self.dialer.access, url, &*error)
-            }),
-        ))
+        if let Some(cause) = untrusted_issuer(&*error) {
+            return Err(NoReport::UntrustedIssuer(cause));
+        }
+        if let Some(mistake) = setup_mistake(url, &*error).await {
+            return Err(NoReport::Rejected(mistake));
+        }
+        let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
+        let cause = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+            + &certificate_advice(&self.dialer.access, url, &*error);
+        Err(match is_tls_failure(url, &*error) {
+            true => NoReport::Rejected(cause),
+            false => NoReport::Failed(cause),
+        })
     }
 
     async fn fetch(&self, url: &Url, query: &str) -> Result<Bytes, AnyError> {
@@ -173,5 +193,8 @@ pub(crate) async fn exchange(
         _ => "",
     };
     let cause = serde_json::from_slice(&body).map_or_else(|_| status.to_string(), |Failure { error }| error);
-    Err(format!("{cause}{hint}").into())
+    match hint {
+        "" => Err(cause.into()),
+        _ => Err(NoReport::Rejected(format!("{cause}{hint}")).into()),
+    }
 }
