@@ -13,6 +13,7 @@ from e2e.lab import tools
 # The files in which the packages of releases differ for these tests: the path in the package, and the source in the repository.
 PACKAGING = {
     **{f"DEBIAN/{script}": f"deploy/debian/{script}" for script in ("preinst", "postinst", "prerm", "postrm")},
+    "etc/needrestart/conf.d/kelson.conf": "deploy/debian/needrestart.conf",
     "lib/systemd/system/kelson.service": "deploy/systemd/kelson.service",
     "usr/bin/kelson-move": "deploy/systemd/kelson-move",
     "usr/share/kelson/kelson.env": "deploy/systemd/kelson.env",

@@ -28,6 +28,12 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
         0o644,
         source("deploy/systemd/kelson.service")?,
     );
+    // This is not a conffile, so that dpkg never asks about the copy that `kelson cluster` may have written.
+    data.file(
+        "etc/needrestart/conf.d/kelson.conf",
+        0o644,
+        source("deploy/debian/needrestart.conf")?,
+    );
     data.file(
         "usr/share/man/man1/kelson.1.gz",
         0o644,

@@ -50,10 +50,10 @@ fn upgrades() -> Vec<(String, TempDir)> {
             release::commit_of(&workspace(), version).unwrap(),
             "deploy docs LICENSE CHANGELOG.md",
         );
-        // Releases up to 0.5.0 lack two of the files that are packaged, and those up to 0.8.0 a third.
+        // Older releases lack some of the files that are packaged.
         format!(
             "mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}
-             touch {name}/{CRATE_NOTICES} {name}/deploy/systemd/kelson-move
+             touch {name}/{CRATE_NOTICES} {name}/deploy/systemd/kelson-move {name}/deploy/debian/needrestart.conf
              test -e {name}/deploy/debian/preinst || echo '#!/bin/sh' > {name}/deploy/debian/preinst"
         )
     };
