@@ -16,6 +16,7 @@ use super::remote::api::{Answer, Api};
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
 use super::world::{Host, Intent, Role, RunState, Step, World};
+use crate::api::client::ServerHosts;
 use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::cli::deployment::setup::environment::{self, CLUSTER_STATE};
 use crate::cli::deployment::setup::trust_log::{Change, Log};
@@ -64,8 +65,9 @@ impl Cluster {
         binary: Binary,
         known_peers: BTreeSet<String>,
     ) -> anyhow::Result<Self> {
-        let api = Api::new(&credentials.access)?;
-        let open = |member: &Member| Remote::open(&layout.ssh_user, &member.address, Some(&member.urls));
+        let api = Api::new(&credentials)?;
+        let open =
+            |member: &Member| Remote::open(&layout.ssh_user, &member.address, Some(&member.tunnel_targets));
         let remotes = machine::open_all(&layout.members, open);
         let sites = layout
             .members
@@ -88,6 +90,7 @@ impl Cluster {
             began: Instant::now(),
         };
         cluster.refresh();
+        observe::choose_kept_files(&mut cluster.sites);
         Ok(cluster)
     }
 
@@ -98,9 +101,15 @@ impl Cluster {
 
     /// Asks the machines and the members again.
     pub(super) fn refresh(&mut self) {
+        self.api.set_server_hosts(&self.server_hosts());
         let mut sites = std::mem::take(&mut self.sites);
         observe::refresh(&mut sites, &self.context());
         self.sites = sites;
+    }
+
+    /// Returns the hosts for which a member's certificate may be valid, for each URL that leads to a member.
+    pub(super) fn server_hosts(&self) -> ServerHosts {
+        self.sites.iter().flat_map(Site::server_hosts).collect()
     }
 
     /// Asks each member for its whole report, and returns those in the order of the sites. An error names the
@@ -123,7 +132,9 @@ impl Cluster {
                 let (finding, _remedy) = wait.explain();
                 Err(anyhow!("{} does not serve: {finding}", site.member.name))
             }
-            Answer::Failed(cause) => Err(anyhow!("{} does not respond: {cause}", site.member.name)),
+            Answer::Rejected(cause) | Answer::Failed(cause) => {
+                Err(anyhow!("{} does not respond: {cause}", site.member.name))
+            }
         };
         self.sites.iter().zip(answers).map(report).collect()
     }
@@ -135,25 +146,32 @@ impl Cluster {
             .sites
             .iter()
             .filter(|site| site.remote.is_ok())
-            .flat_map(|site| {
-                let tunnel = site.tunnels().map(|tunnels| tunnels.http.clone());
-                [site.member.urls.http.clone()].into_iter().chain(tunnel)
-            })
+            .flat_map(Site::routes)
             .collect();
         let api = &self.api;
-        concurrently(&routes, |url| drop(api.ask(&[url])));
+        concurrently(routes, |url| drop(api.ask(&[url])));
     }
 
     /// Returns the directory, and the machines as they were last observed.
     pub(super) fn world(&self) -> World {
         let machines = observe::machines(&self.sites, &self.context());
+        let (undone_change, reverting_flags) =
+            observe::undone_change(&self.sites, &machines, self.credentials.serial.as_deref());
+        let premature_credentials =
+            || observe::premature_credentials(&self.sites, &self.credentials, &self.layout.quoted_path);
+        let rejecting_sites = self
+            .sites
+            .iter()
+            .filter(|site| site.is_rejecting() && site.intent != Intent::Leave);
         World {
             directory: self.layout.quoted_path.clone(),
             is_unfounded: self.layout.is_unfounded(),
             binary_version: self.binary.version.clone(),
-            undone_change: observe::undone_change(&self.sites, &machines, self.credentials.serial.as_deref()),
+            undone_change,
+            reverting_flags,
+            rejecting_members: rejecting_sites.map(|site| site.member.name.clone()).collect(),
             removed_members: self.directory_log().removed_members(),
-            lockout: self.credentials.lockout.clone(),
+            lockout: self.credentials.lockout.clone().or_else(premature_credentials),
             has_unfinished_restore: self.has_unfinished_restore,
             skips_reconfig_check: self.sites.iter().any(|site| site.facts.skips_reconfig_check()),
             machines,
@@ -209,7 +227,8 @@ impl Cluster {
         directory.commit()?;
         let login = self.credentials.access.credentials.clone();
         self.credentials = Credentials::read(&Directory::open(&self.root)?, &self.layout, login)?;
-        self.api = Api::new(&self.credentials.access)?;
+        self.api = Api::new(&self.credentials)?;
+        self.api.set_server_hosts(&self.server_hosts());
         Ok(())
     }
 

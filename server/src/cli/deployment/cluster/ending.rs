@@ -1,7 +1,6 @@
 //! What a run does after its last step: it takes back what has failed, and asks the doctor.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::time::Duration;
 
 use super::act::Cluster;
@@ -193,7 +192,7 @@ pub(super) fn call_doctor(cluster: &Cluster, world: &World) -> Result<(), Comman
     let arguments = doctor::COMMAND
         .parse(&words, &[])?
         .expect("no word asks for help");
-    match (doctor::COMMAND.run)(&arguments, &mut io::sink()) {
+    match doctor::examine(&arguments, cluster.server_hosts()) {
         Err(CommandError::Reported) => Ok(()),
         result => result,
     }

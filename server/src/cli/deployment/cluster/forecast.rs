@@ -151,8 +151,8 @@ impl Simulation {
             }
             Step::Halt(machine) => self.halt(machine),
             Step::SetAside(machine) => {
-                self.halt(machine);
                 self.host(machine).data = Data::None;
+                self.halt(machine);
                 self.host(machine).was_removed = false;
             }
             Step::ReadLog(machine) => {
@@ -228,6 +228,9 @@ impl Simulation {
         host.condition = Condition::Stopped;
         host.view = None;
         host.is_enabled = false;
+        if host.data == Data::None {
+            host.outdated.append(&mut host.outdated_after_recreation);
+        }
         let urls = &self.world.machines[machine].peer_urls;
         self.members
             .iter_mut()

@@ -12,6 +12,7 @@ use super::observe::Site;
 use super::world::{Host, Step, THE_BINARY, World};
 use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::directory::Directory;
+use crate::cli::deployment::setup::revocation;
 use crate::cli::deployment::setup::rotation::Rotation;
 use crate::cli::deployment::setup::trust_log::Change;
 use crate::cli::diagnosis::status::client_certificates::{InUse, in_use};
@@ -32,6 +33,8 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     let sites: Vec<_> = asked_sites.map(|(site, _)| site).collect();
     let mut lines = clients_after_restart(&sites, forecast);
     lines.extend(undelivered(&sites, &world.directory));
+    lines.extend(revocations_beyond_scope(&sites, &world.directory));
+    lines.extend(after_forced_start(&sites, forecast));
     lines.extend(unfinished_key_rotation(&sites, &world.directory));
     let gets_binary = |(step, world): &(Step, World)| {
         let has_binary = |host: &Host| host.outdated.iter().any(|item| item == THE_BINARY);
@@ -88,7 +91,7 @@ fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
     let mut members_by_items = BTreeMap::<_, Vec<_>>::new();
     for site in sites
         .iter()
-        .filter(|site| site.intent.is_managed() && site.scope != Scope::Everything)
+        .filter(|site| site.intent.is_managed() && site.was_installed)
     {
         let items = site.undelivered_items();
         if !items.is_empty() {
@@ -109,6 +112,48 @@ fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
             differences.join("; ")
         )
     })
+}
+
+/// Returns a line if running members get revocations from a command that does not restart them for that.
+fn revocations_beyond_scope(sites: &[&Site], quoted_path: &str) -> Option<String> {
+    let gets_revocations = |site: &&&Site| {
+        site.intent.is_managed()
+            && site.facts.is_running
+            && !site.final_scope().has_file(&site.wanted, revocation::FILE)
+            && site
+                .member
+                .log()
+                .client_not_revoked_in(&site.facts.trust_log)
+                .is_some()
+    };
+    let names: Vec<_> = sites
+        .iter()
+        .filter(gets_revocations)
+        .map(|site| site.member.name.as_str())
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "Every command deploys the directory's revocations, which are missing on {}. A revoked client keeps its open \
+             connections until the member restarts, for example by 'kelson cluster apply {quoted_path}'.",
+            names.join(", ")
+        )
+    })
+}
+
+/// Returns a line for each machine whose files change after the forced start, at which the plan's steps end.
+fn after_forced_start(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
+    let is_forcing = matches!(forecast.steps.last(), Some((Step::Force(_), _)));
+    let describe = |site: &&Site| {
+        let items = site.items_after_recreation();
+        (is_forcing && !items.is_empty()).then(|| {
+            format!(
+                "Unless {} is the survivor, it also gets these from the directory: {}.",
+                site.member.name,
+                items.join(", ")
+            )
+        })
+    };
+    sites.iter().filter_map(describe).collect()
 }
 
 fn unfinished_key_rotation(sites: &[&Site], quoted_path: &str) -> Option<String> {

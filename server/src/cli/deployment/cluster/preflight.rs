@@ -4,9 +4,11 @@
 use anyhow::bail;
 
 use super::act::Cluster;
+use super::desired::Member;
 use super::forecast::Forecast;
 use super::remote::machine::Dial;
 use super::world::{Data, Goal, Host, Intent, Step, World};
+use crate::cli::deployment::setup::environment::is_loopback;
 use crate::config::urls::Url;
 
 /// Free space that an empty member needs besides its database, in bytes: two segments of the WAL.
@@ -43,6 +45,42 @@ pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result
     Ok(())
 }
 
+/// Checks that a new member with the peer URL `new_url` can dial `member`, which the cluster lists at
+/// `listed_urls`. A single member that was migrated from etcd often has the default peer URL, `localhost`.
+/// `directory` is the cluster directory as a word of a command line.
+pub(super) fn check_dialable(
+    member: &Member,
+    listed_urls: &[String],
+    new_url: &str,
+    directory: &str,
+) -> anyhow::Result<()> {
+    let is_local = |url: &str| Url::parse(url).is_ok_and(|url| is_loopback(&url));
+    let is_listed_locally = !listed_urls.is_empty() && listed_urls.iter().all(|url| is_local(url));
+    let cause = member.loopback_peer_cause();
+    if is_local(new_url) || (cause.is_none() && !is_listed_locally) {
+        return Ok(());
+    }
+    let name = &member.name;
+    let Some(cause) = cause else {
+        bail!(
+            "a new member could not reach {name}, because the cluster lists it at the loopback URL {}. First run 'kelson member \
+             update {name} --peer-urls {}'",
+            listed_urls.join(","),
+            member.peer_urls.join(",")
+        );
+    };
+    let old_url = Url::parse(&member.peer_urls[0]).map_err(anyhow::Error::msg)?;
+    let url = match member.address.parse() {
+        Ok(ip) => old_url.with_host(ip).to_string(),
+        Err(_) => format!("{}://IP_ADDRESS:{}", old_url.scheme().name(), old_url.port()),
+    };
+    bail!(
+        "a new member could not reach {name}, because {cause}, which is a loopback address. First give {name} a peer URL that other \
+         hosts can reach: run 'kelson cluster apply {directory} --set ETCD_LISTEN_PEER_URLS={url} --set \
+         ETCD_INITIAL_ADVERTISE_PEER_URLS={url}', and then 'kelson member update {name} --peer-urls {url}'"
+    )
+}
+
 /// Has the serving members' machines and each new member's machine dial each other's peer ports. Returns a
 /// warning for each dial that fails.
 ///
@@ -62,6 +100,20 @@ pub(super) fn check_peer_ports(
         let Step::AddMember(new) = *step else {
             continue;
         };
+        for &other in &staying {
+            let view = world.machines[other].serving_view();
+            let own_entry = view.and_then(|view| {
+                view.members
+                    .iter()
+                    .find(|entry| entry.id == view.identity.member_id)
+            });
+            check_dialable(
+                &cluster.sites[other].member,
+                own_entry.map_or(&[], |entry| &entry.peer_urls),
+                &world.machines[new].peer_urls[0],
+                &world.directory,
+            )?;
+        }
         let listener = cluster.sites[new].on_machine(|remote, member| remote.listen_for_peers(member))?;
         for is_inbound in [true, false] {
             let mut failures = Vec::new();

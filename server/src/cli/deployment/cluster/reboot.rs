@@ -15,16 +15,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long a machine may take to start its member. A server's firmware alone can take a third of it.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Returns the boot id of the machine on which this program runs, if its kernel reports one.
-pub(super) fn own_boot_id() -> Option<String> {
-    Some(
-        std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
-            .ok()?
-            .trim()
-            .to_owned(),
-    )
-}
-
 /// Stops the member of `site`, reboots its machine, logs in as `ssh_user` again, and starts the member. A
 /// member whose machine does not reboot is started again.
 pub(super) fn carry_out(site: &mut Site, ssh_user: &str) -> anyhow::Result<()> {
@@ -60,7 +50,7 @@ fn log_in_after_boot(site: &mut Site, ssh_user: &str) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         pause();
-        let login = Remote::open(ssh_user, &member.address, Some(&member.urls));
+        let login = Remote::open(ssh_user, &member.address, Some(&member.tunnel_targets));
         match login.and_then(|mut remote| Ok((remote.facts(member, member)?, remote))) {
             Ok((facts, remote)) if facts.boot_id != site.facts.boot_id => {
                 site.remote = Ok(remote);

@@ -20,6 +20,12 @@ pub(super) struct World {
     pub binary_version: Option<String>,
     /// The change that the directory lacks, and that the run would undo.
     pub undone_change: Option<String>,
+    /// The `--set` flags that would give the machines the directory's values, for each logged setting that
+    /// the run would undo.
+    pub reverting_flags: Vec<String>,
+    /// The members that are running, but with which TLS has failed or which have denied the request for their
+    /// report. They may be healthy.
+    pub rejecting_members: BTreeSet<String>,
     /// The members whose removal the directory records. The cluster may still have them.
     pub removed_members: BTreeSet<String>,
     /// Why the members must refuse this program's certificate, with the remedy.
@@ -122,6 +128,12 @@ pub(super) struct Host {
     pub needs_upload: bool,
     /// What is missing or outdated on the machine, such as `the service's user` or `server.crt`.
     pub outdated: Vec<String>,
+    /// What the machine gets in addition once its member has no data any more, and is re-created.
+    pub outdated_after_recreation: Vec<String>,
+    /// Whether a restore must first set the data aside, because the directory names another place for it.
+    pub changes_data_directory: bool,
+    /// A revoked client that the member still accepts.
+    pub accepted_revoked_client: Option<String>,
     /// How the running member differs from the directory.
     pub restart_reasons: Vec<String>,
     pub fallback: Fallback,
@@ -388,10 +400,19 @@ impl World {
         let addresses: String = moved_machines
             .flat_map(|machine| [" ", &machine.address])
             .collect();
-        Some(format!(
-            "this directory is an outdated copy: {change}. Run 'kelson cluster pull {}{addresses}', and then this command again",
-            self.directory
-        ))
+        let directory = &self.directory;
+        let mut refusal = format!(
+            "this directory is an outdated copy: {change}. Run 'kelson cluster pull {directory}{addresses}', and then this command again"
+        );
+        // A reverted checkout cannot be told from an outdated one.
+        if !self.reverting_flags.is_empty() {
+            refusal += &format!(
+                ". If you reverted the setting on purpose, as with git revert, pull would restore the unwanted value. In that case, \
+                 run 'kelson cluster apply {directory} {}' instead",
+                self.reverting_flags.join(" ")
+            );
+        }
+        Some(refusal)
     }
 
     /// Returns the reports of all members that serve, whether or not their machines have responded.

@@ -17,7 +17,7 @@ use crate::base::pem;
 use crate::security::tls::common_name_in;
 
 /// Returns the workstation's time, with which the dates of certificates are compared.
-pub(super) fn now() -> OffsetDateTime {
+pub(crate) fn now() -> OffsetDateTime {
     OffsetDateTime::UNIX_EPOCH + wall_time()
 }
 
@@ -113,6 +113,11 @@ impl Certificate {
         self.expiry() <= now()
     }
 
+    /// Returns the start of the certificate's validity.
+    pub(crate) fn start(&self) -> OffsetDateTime {
+        self.parsed().validity().not_before.to_datetime()
+    }
+
     /// Returns the certificate's subject, as a member reports the issuer of a client's certificate.
     pub(crate) fn subject(&self) -> String {
         bounded(self.parsed().subject().to_string())
@@ -128,9 +133,15 @@ impl Certificate {
     }
 
     /// Whether `kelson init` or `kelson cluster rotate-ca` has made this CA.
-    pub(super) fn is_kelsons_ca(&self) -> bool {
-        let name = self.common_name();
-        name.starts_with("kelson-peer-ca") || name.starts_with("kelson-client-ca")
+    pub(crate) fn is_kelsons_ca(&self) -> bool {
+        is_name_of_kelsons_ca(&self.common_name())
+    }
+
+    /// Whether a CA of `kelson init` or `kelson cluster rotate-ca` has issued this certificate.
+    pub(crate) fn is_from_kelsons_ca(&self) -> bool {
+        let parsed = self.parsed();
+        let mut names = parsed.issuer().iter_common_name();
+        names.any(|name| name.as_str().is_ok_and(is_name_of_kelsons_ca))
     }
 
     /// Returns the certificate's common name, and then its host names and addresses.
@@ -211,6 +222,10 @@ impl Certificate {
             .into_iter()
             .find(|key| key.subject_public_key_info() == info.raw)
     }
+}
+
+fn is_name_of_kelsons_ca(common_name: &str) -> bool {
+    common_name.starts_with("kelson-peer-ca") || common_name.starts_with("kelson-client-ca")
 }
 
 /// The public key of an existing certificate. Renewing needs no private key, which its client may have taken

@@ -15,7 +15,8 @@ use super::revocation::{self, Revoked};
 use super::rotation::Rotation;
 use super::server_names::{self, ServerNames};
 use super::syntax_error;
-use super::{directory_operand, members, renewal, scripts};
+use super::trust_log::Log;
+use super::{contradictions, directory_operand, members, renewal, scripts};
 use crate::base::escape::shell_word;
 use crate::base::key_text::printable;
 use crate::cli::common::arguments::Arguments;
@@ -175,8 +176,18 @@ fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
     let server_names = ServerNames::of(arguments, &directory.members()?)?;
     let [_, client_ca] = &authorities;
     let issuance_record = Issued::read(&directory, client_ca)?;
-    let revocation_list = Revoked::read(&directory)?;
     let mut report = String::new();
+    if revocation::restore_logged(&mut directory)? {
+        report += &format!(
+            "Regenerated {} with every revocation in trust.log.\n",
+            revocation::FILE
+        );
+    }
+    let restart_note = match report.is_empty() {
+        true => "the members need no restart",
+        false => "it restarts the members that get another revocation list",
+    };
+    let revocation_list = Revoked::read(&directory)?;
     for path in certificate_paths(&directory)? {
         let chain = Certificate::read_all(&directory, &path)?;
         let display_path = printable(&path);
@@ -193,10 +204,15 @@ fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
                 "warning: {display_path} is not renewed, because it is revoked\n"
             )),
             Some(issuer) if is_single_leaf => {
-                let extra_names = path
-                    .strip_suffix("/server.crt")
-                    .map(|member| server_names.for_member(member));
-                renewal::renew(&mut directory, issuer, &path, &extra_names.unwrap_or_default())?;
+                let mut extra_names = Vec::new();
+                if let Some(member) = path.strip_suffix("/server.crt") {
+                    extra_names = server_names.for_member(member);
+                    extra_names.extend(contradictions::logged_names(
+                        &Log::read(&directory, member)?,
+                        member,
+                    ));
+                }
+                renewal::renew(&mut directory, issuer, &path, &extra_names)?;
                 report += &format!(
                     "Renewed {display_path} until {}.\n",
                     issuer.expiry_of_issued().date()
@@ -212,7 +228,7 @@ fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
     directory.commit()?;
     Ok(writeln!(
         output,
-        "{report}\nNext, run 'kelson cluster apply {}'; the members need no restart. Give each application its new .crt file.",
+        "{report}\nNext, run 'kelson cluster apply {}'; {restart_note}. Give each application its new .crt file.",
         printable(&shell_word(&arguments.operands[0]))
     )?)
 }

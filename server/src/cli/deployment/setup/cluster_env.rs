@@ -15,7 +15,7 @@ pub(crate) const FILE: &str = "cluster.env";
 
 /// Evaluates its standard input, and prints the fields of [`ClusterEnv`], each followed by a NUL.
 const PRINT: &str = r#"eval "$(cat)" >&2 && printf '%s\0' "${MEMBERS-}" "${ETCDCTL_ENDPOINTS-}" "${SSH_USER:-root}" \
-  "${ETCDCTL_CACERT:-client-ca.crt}" "${ETCDCTL_CERT:-root.crt}" "${ETCDCTL_KEY:-root.key}" "${ETCDCTL_USER-}""#;
+  "${ETCDCTL_CACERT-}" "${ETCDCTL_CERT-}" "${ETCDCTL_KEY-}" "${ETCDCTL_USER-}""#;
 
 /// The variables of `cluster.env` that the commands use.
 pub(crate) struct ClusterEnv {
@@ -31,6 +31,10 @@ pub(crate) struct ClusterEnv {
     pub certificate_file: String,
     /// `ETCDCTL_KEY`, which may be relative to the directory.
     pub key_file: String,
+    /// Whether the file sets `ETCDCTL_CACERT`. The default file is optional.
+    pub names_ca: bool,
+    /// Whether the file sets `ETCDCTL_CERT` or `ETCDCTL_KEY`. The default files are optional.
+    pub names_key_pair: bool,
     /// `ETCDCTL_USER`, if the commands log in with a password.
     pub user: Option<String>,
 }
@@ -54,6 +58,8 @@ impl ClusterEnv {
                 "{entry:?} in MEMBERS is not NAME=ADDRESS"
             ))),
         };
+        let or_default =
+            |value: &str, default: &str| if value.is_empty() { default } else { value }.to_owned();
         Ok(Self {
             members: members.split_whitespace().map(pair).collect::<Result<_, _>>()?,
             endpoints: endpoints
@@ -62,9 +68,11 @@ impl ClusterEnv {
                 .map(str::to_owned)
                 .collect(),
             ssh_user: ssh_user.to_owned(),
-            ca_file: ca.to_owned(),
-            certificate_file: certificate.to_owned(),
-            key_file: key.to_owned(),
+            ca_file: or_default(ca, "client-ca.crt"),
+            certificate_file: or_default(certificate, "root.crt"),
+            key_file: or_default(key, "root.key"),
+            names_ca: !ca.is_empty(),
+            names_key_pair: !certificate.is_empty() || !key.is_empty(),
             user: (!user.is_empty()).then(|| user.to_owned()),
         })
     }

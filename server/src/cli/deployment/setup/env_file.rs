@@ -380,7 +380,17 @@ mod tests {
     #[test]
     fn systemd_and_a_shell_read_a_quoted_value_back() {
         let awkward = r#"it's "a" $(b) `c` \ %d \"#;
-        for value in ["", "a=b,c", "a^b", " a # b ", "\"$a\"", "caf\u{e9}!", "it's", r"a\nb", awkward] {
+        for value in [
+            "",
+            "a=b,c",
+            "a^b",
+            " a # b ",
+            "\"$a\"",
+            "caf\u{e9}!",
+            "it's",
+            r"a\nb",
+            awkward,
+        ] {
             let assignment = format!("A={}", quoted("A", value).unwrap());
             assert_eq!(parse(&assignment).unwrap()["A"], value);
             let shell = std::process::Command::new("sh")

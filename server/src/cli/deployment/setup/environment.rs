@@ -146,6 +146,11 @@ pub(crate) fn urls(variables: &Variables, name: &str) -> Vec<Url> {
         .unwrap_or_default()
 }
 
+/// Whether `url` leads each host to itself.
+pub(crate) fn is_loopback(url: &Url) -> bool {
+    url.bind_address().is_ok_and(|address| address.ip().is_loopback())
+}
+
 /// Returns the host of the first peer URL in `variables`.
 pub(super) fn peer_host(variables: &Variables) -> Option<String> {
     Some(urls(variables, PEER_URLS).first()?.host().to_owned())
@@ -231,8 +236,7 @@ fn joining(text: String, mut member_settings: Vec<(&str, String)>) -> anyhow::Re
 /// Returns the URLs of `member`. They have the schemes and the ports of those in `model`, and else those of
 /// `kelson init`. Listeners on loopback stay, because local programs use them.
 fn address_settings(member: &Member, model: &Variables) -> Vec<(&'static str, String)> {
-    let is_local =
-        |url: &Url| !url.is_tcp() || url.bind_address().is_ok_and(|address| address.ip().is_loopback());
+    let is_local = |url: &Url| !url.is_tcp() || is_loopback(url);
     let model_host = peer_host(model);
     let mut member_settings = Vec::new();
     for (name, default_scheme, default_port) in URL_SETTINGS {
@@ -315,6 +319,9 @@ mod tests {
         let words = flags.map(env_file::quote).join(" ") + " --log-level=info";
         let text = format!("FLAGS={}\n", env_file::quote(&words));
         let edited = with_setting(&text, "ETCD_LOG_LEVEL", "warn").unwrap();
-        assert_eq!(shlex::split(&env_file::parse(&edited).unwrap()[FLAGS]).unwrap(), flags);
+        assert_eq!(
+            shlex::split(&env_file::parse(&edited).unwrap()[FLAGS]).unwrap(),
+            flags
+        );
     }
 }

@@ -255,8 +255,7 @@ pub(super) fn endpoint(variables: &Variables) -> Option<String> {
     let host = environment::peer_host(variables);
     let best_url = urls
         .iter()
-        .find(|url| Some(url.host()) == host.as_deref())
-        .or(urls.first());
+        .min_by_key(|url| (environment::is_loopback(url), Some(url.host()) != host.as_deref()));
     best_url.map(Url::to_string)
 }
 

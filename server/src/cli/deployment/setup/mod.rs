@@ -7,7 +7,8 @@
 //! `names.rs` checks what the user types, `authority.rs` issues certificates, and `environment.rs` writes
 //! settings. `env_file.rs` reads and edits a `kelson.env`, and `cluster_env.rs` does so for `cluster.env`.
 //! `members.rs` changes which members the directory has, `revocation.rs` revokes a client, and `rotation/`
-//! replaces the CAs. `trust_log.rs` records such changes, and `pull/` merges the files of the machines into
+//! replaces the CAs. `trust_log.rs` records such changes, `contradictions.rs` checks the files against that
+//! record, and `pull/` merges the files of the machines into
 //! the directory. `settings.rs` reads a member's settings from all of their sources. `directory.rs` applies
 //! all changes of a command or none, and never loses a key.
 
@@ -17,6 +18,7 @@ pub(crate) mod certificate;
 pub(crate) mod certs;
 pub(crate) mod clients;
 pub(crate) mod cluster_env;
+pub(crate) mod contradictions;
 pub(crate) mod data_keys;
 pub(crate) mod digest;
 pub(crate) mod directory;

@@ -12,8 +12,9 @@ use super::certificate::{Certificate, now};
 use super::clients::{self, Client, Issued};
 use super::cluster_env::{self, ClusterEnv};
 use super::directory::{Directory, MEMBER_SETTINGS};
+use super::rotation::Rotation;
 use super::trust_log::{self, Change};
-use super::{env_file, environment};
+use super::{contradictions, env_file, environment};
 use crate::base::escape::hex;
 use crate::base::key_text::bounded;
 
@@ -63,7 +64,11 @@ impl Revoked {
     }
 
     pub(super) fn contains(&self, certificate: &Certificate) -> bool {
-        self.times.contains_key(&certificate.serial())
+        self.has_serial(&certificate.serial())
+    }
+
+    pub(super) fn has_serial(&self, serial: &[u8]) -> bool {
+        self.times.contains_key(serial)
     }
 
     /// Whether all of `serials` are revoked.
@@ -136,6 +141,40 @@ pub(super) fn copy_to_members(directory: &mut Directory) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the CA that can sign the directory's list. Late in a rotation, `client-ca.key` is the key of the
+/// new CA, while the list is still that of the old one.
+pub(super) fn signer(directory: &Directory) -> Option<Authority> {
+    let authority = Authority::read(directory, CLIENT_CA).ok()?;
+    let issuer = Revoked::read(directory).unwrap_or_default().issuer;
+    let is_issuer = issuer == authority.certificate.parsed().subject().as_raw();
+    (is_issuer || matches!(Rotation::unfinished(directory), Ok(None))).then_some(authority)
+}
+
+/// Plans to put each revocation that the logs record back on the list and on the members' copies, for example
+/// after a git merge. Returns whether a file changes. Without a [`signer`], it plans nothing.
+pub(super) fn restore_logged(directory: &mut Directory) -> anyhow::Result<bool> {
+    let serials: Vec<_> = contradictions::logged_revocations(directory)?
+        .into_keys()
+        .collect();
+    let mut copies = Vec::new();
+    for path in paths(directory)? {
+        let contents = directory.read_if_present(&path)?;
+        copies.push(contents.and_then(|der| Revoked::parse(&der)).unwrap_or_default());
+    }
+    let is_complete = copies.iter().all(|copy| copy.has_all(&serials));
+    let (Some(authority), false) = (signer(directory), is_complete) else {
+        return Ok(false);
+    };
+    let mut list = Revoked::default();
+    copies.iter().for_each(|copy| list.merge(copy));
+    for serial in serials {
+        list.times.entry(serial).or_insert_with(now);
+    }
+    list.sign(directory, &authority)?;
+    copy_to_members(directory)?;
+    Ok(true)
+}
+
 /// What [`revoke`] has planned.
 pub(super) struct Revocation {
     /// The number of the client's certificates, including those that were on the list already.
@@ -167,6 +206,7 @@ pub(super) fn revoke(directory: &mut Directory, name: &str) -> anyhow::Result<Re
     }
     let workstation_client = find_workstation_client(directory, &matching_clients, &serials)?;
 
+    restore_logged(directory)?;
     if add_to_list(directory, &authority, &common_name, &serials)? {
         trust_log::record(
             directory,

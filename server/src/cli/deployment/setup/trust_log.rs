@@ -230,6 +230,29 @@ impl Log {
         })
     }
 
+    /// Returns the lines about revoked certificates.
+    pub(crate) fn revocations(&self) -> Self {
+        self.only(|change| matches!(change, Change::Revoked { .. }))
+    }
+
+    /// Whether the revocation list that belongs to this log only adds to that of a machine with the log
+    /// `installed`. That is not so across a rotation of the CAs, which empties the list.
+    pub(crate) fn extends_revocations_of(&self, installed: &Self) -> bool {
+        let (undelivered, missed) = (self.without(installed), installed.without(self));
+        let mut differences = undelivered.changes().chain(missed.changes());
+        !undelivered.revocations().is_empty()
+            && missed.revocations().is_empty()
+            && !differences.any(|change| matches!(change, Change::Rotation { .. }))
+    }
+
+    /// Returns a client that this log revokes, and that the log `installed` does not.
+    pub(crate) fn client_not_revoked_in(&self, installed: &Self) -> Option<String> {
+        self.without(installed).changes().find_map(|change| match change {
+            Change::Revoked { client, .. } => Some(client.to_owned()),
+            _ => None,
+        })
+    }
+
     /// Returns the last peer URL that the log has for the member `name`. The inner `None` is a removal.
     pub(crate) fn last_place_of(&self, name: &str) -> Option<Option<&str>> {
         self.changes().rev().find_map(|change| match change {

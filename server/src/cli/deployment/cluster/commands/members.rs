@@ -12,6 +12,7 @@ use crate::cli::common::flag::Flag;
 use crate::cli::common::output::CommandError;
 use crate::cli::deployment::cluster::act::Cluster;
 use crate::cli::deployment::cluster::desired::{self, Layout, MemberLocation, Scope};
+use crate::cli::deployment::cluster::preflight;
 use crate::cli::deployment::cluster::run::Run;
 use crate::cli::deployment::cluster::world::{Goal, Intent};
 use crate::cli::deployment::setup::directory::Directory;
@@ -74,7 +75,15 @@ fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         }
         // An interrupted run or `certs member` has written the files. New keys would replace those in use.
         (Some(_), _) => {}
-        (None, Some(member)) => create(arguments, &mut directory, &member)?,
+        (None, Some(member)) => {
+            // A new member's settings are derived from the first member's, and could fail in a less clear
+            // way.
+            let layout = Layout::read(&directory, Layout::locations(&directory)?)?;
+            for other in &layout.members {
+                preflight::check_dialable(other, &[], &member.peer_url(), &layout.quoted_path)?;
+            }
+            create(arguments, &mut directory, &member)?;
+        }
         (None, None) => {
             return Err(CommandError::syntax(
                 "a new member needs NAME=ADDRESS, such as m4=10.0.0.4",

@@ -9,10 +9,12 @@ use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
 use crate::cli::common::arguments::Arguments;
 use crate::cli::common::command::{Command, Takes};
 use crate::cli::common::output::CommandError;
+use crate::cli::deployment::cluster::act::Cluster;
 use crate::cli::deployment::cluster::desired::record::Record;
 use crate::cli::deployment::cluster::desired::{self, Layout, MemberLocation, Scope};
+use crate::cli::deployment::cluster::observe::Site;
 use crate::cli::deployment::cluster::run::Run;
-use crate::cli::deployment::cluster::world::{Goal, Intent, Recovery};
+use crate::cli::deployment::cluster::world::{Data, Goal, Intent, Recovery};
 use crate::cli::deployment::setup::directory::Directory;
 use crate::cli::deployment::setup::names::Member;
 use crate::cli::deployment::setup::{members, syntax_error};
@@ -62,6 +64,8 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             Record::default()
         }
     };
+    note_survivor(&mut cluster, &record);
+    shared::prepare_new_members(&mut cluster, &mut directory)?;
     let goal = Goal {
         recovery: Some(Recovery::Force),
         excluded_members: excluded_members.clone(),
@@ -86,6 +90,19 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     }
     run.warnings.extend(shared::exclusion_warning(&excluded_members));
     run.carry_out(directory, shared::consent(arguments)?)
+}
+
+/// Exempts the survivor from re-creation, if it is known already. A recovery that re-creates no member then
+/// works from an outdated copy of the directory too.
+fn note_survivor(cluster: &mut Cluster, record: &Record) {
+    let is_candidate = |site: &&mut Site| site.intent.is_managed() && matches!(site.facts.data, Data::Of(_));
+    let mut candidates: Vec<_> = cluster.sites.iter_mut().filter(is_candidate).collect();
+    if record.has_switched {
+        candidates.retain(|site| Some(&site.member.name) == record.survivor.as_ref());
+    }
+    if let [survivor] = &mut candidates[..] {
+        survivor.expect_survival();
+    }
 }
 
 /// Plans the new addresses of `moved_members`. Returns the locations to observe, and sentences for the plan.

@@ -11,7 +11,7 @@ use crate::cli::common::flag::Flag;
 use crate::cli::common::output::CommandError;
 use crate::cli::deployment::cluster::act::Cluster;
 use crate::cli::deployment::cluster::desired::{Layout, Member, Scope};
-use crate::cli::deployment::cluster::reboot::own_boot_id;
+use crate::cli::deployment::cluster::remote::facts::own_boot_id;
 use crate::cli::deployment::cluster::run::Run;
 use crate::cli::deployment::cluster::world::{Goal, Intent, Restarts};
 

@@ -73,7 +73,8 @@ pub(super) fn login(
     }
 }
 
-/// As [`connect_for_recovery`], for every other command. Fails if an unfinished `recover` is in its way.
+/// As [`connect_for_recovery`] and [`prepare_new_members`], for every other command. Fails if an unfinished
+/// `recover` is in its way.
 pub(super) fn connect(
     arguments: &Arguments,
     directory: &mut Directory,
@@ -82,6 +83,7 @@ pub(super) fn connect(
 ) -> anyhow::Result<Cluster> {
     let record = Record::read(directory.root())?;
     let mut cluster = connect_for_recovery(arguments, directory, locations, task)?;
+    prepare_new_members(&mut cluster, directory)?;
     if let Some(record) = record {
         let world = cluster.world();
         record.check_no_hidden_survivor(&world)?;
@@ -148,20 +150,23 @@ pub(super) fn connect_for_recovery(
     if let Some(transfer) = Record::read(directory.root())?.and_then(|record| record.transfer) {
         transfer.check_finished(&cluster.world())?;
     }
-    prepare_empty_machines(&mut cluster, directory)?;
     Ok(cluster)
 }
 
-/// Plans what the directory lacks in order to install its members on the machines that are empty. A restore
-/// from last year's copy would otherwise need a second command, which could not reach the lost machines.
-fn prepare_empty_machines(cluster: &mut Cluster, directory: &mut Directory) -> anyhow::Result<()> {
+/// Plans what the directory lacks in order to install its members on empty machines, and to re-create
+/// members. A restore from last year's copy would otherwise need a second command, which could not reach the
+/// lost machines.
+pub(super) fn prepare_new_members(cluster: &mut Cluster, directory: &mut Directory) -> anyhow::Result<()> {
     let world = cluster.world();
-    let empty_machines = world.machines.iter().filter(|machine| {
-        machine.intent.is_managed() && machine.host().is_some_and(|host| !host.was_installed)
-    });
     let mut has_changed = false;
-    for machine in empty_machines {
-        has_changed |= environment::inline_unit_settings(directory, &machine.name)?;
+    for (site, machine) in cluster.sites.iter().zip(&world.machines) {
+        let is_new = !site.was_installed || site.is_recreated();
+        if !machine.intent.is_managed() || machine.host().is_none() || !is_new {
+            continue;
+        }
+        if !site.was_installed {
+            has_changed |= environment::inline_unit_settings(directory, &machine.name)?;
+        }
         for path in renewal::complete_member(directory, &machine.name)? {
             cluster.repairs.push(format!(
                 "{path} has expired or is missing, and is issued again in the directory."

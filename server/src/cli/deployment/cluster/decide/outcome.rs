@@ -6,6 +6,10 @@ use crate::cli::deployment::cluster::world::{
     Condition, Data, Entry, Host, Intent, Machine, Next, Reach, Restarts, Suffrage,
 };
 
+/// What to do about a member that is running, but that the workstation cannot query.
+const REJECTION_REMEDY: &str =
+    "Check the member's server certificate, the files and the user that cluster.env names, and the clocks";
+
 /// Waits for what may still change by itself, and then lists what differs from the directory.
 pub(super) fn of(situation: &Situation<'_>) -> Next {
     // Otherwise the run would advise replacing a member that is only starting.
@@ -92,6 +96,9 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
         _ if situation.world.lockout.is_some() && matches!(host.condition, Condition::Unknown(_)) => {
             return None;
         }
+        _ if rejects_workstation(situation, asked.machine) => {
+            format!("{name} {}. It may be healthy. {REJECTION_REMEDY}", state(host))
+        }
         // The member may lack only a quorum. Advice to replace it could cost the last good copy of the data.
         _ if situation.serving_view.is_none() && matches!(host.condition, Condition::Idle(_)) => {
             format!(
@@ -102,6 +109,11 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
         _ if !host.is_serving() => format!(
             "{name} {}. 'journalctl -u kelson' on its machine says more. If it cannot be repaired, run {replace_command}",
             state(host)
+        ),
+        _ if host.accepted_revoked_client.is_some() => format!(
+            "{name} still accepts the revoked client {}. Run {}",
+            host.accepted_revoked_client.as_deref().unwrap_or_default(),
+            situation.command("apply", "")
         ),
         _ if host.restart_reasons.is_empty() || situation.goal.restarts == Restarts::Stopped => return None,
         _ if situation.run_state.started.contains(&asked.index) => format!(
@@ -121,6 +133,14 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
         return "the cluster serves, and ssh reaches no machine whose member does. Check that ssh reaches the addresses in cluster.env \
                 as its SSH_USER"
             .to_owned();
+    }
+    // A recovery would stop a cluster that may be healthy, and could lose writes.
+    if situation.world.lockout.is_none() && !situation.world.rejecting_members.is_empty() {
+        return format!(
+            "the state of the cluster is unknown, because this command cannot query all members that are running: {}. \
+             {REJECTION_REMEDY}, and run the command again",
+            describe_non_serving(situation)
+        );
     }
     if situation.asked().next().is_none() {
         return format!(
@@ -197,9 +217,41 @@ pub(super) fn restart_of_hung(situation: &Situation<'_>) -> Option<String> {
 fn is_restartable(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
     asked.host.is_hung()
         && situation.world.lockout.is_none()
+        && !rejects_workstation(situation, asked.machine)
         && !situation.run_state.started.contains(&asked.index)
         && situation.standing(asked) == Standing::Member
         && quorum::may_stop(situation, asked)
+}
+
+fn rejects_workstation(situation: &Situation<'_>, machine: &Machine) -> bool {
+    situation.world.rejecting_members.contains(&machine.name)
+}
+
+/// Returns why a rolling restart stops. The member of `machine` was healthy when the run began, and is not
+/// healthy now. `remaining` are the members that have not been restarted.
+pub(super) fn halted_rollout(
+    situation: &Situation<'_>,
+    machine: &Machine,
+    remaining: &[Asked<'_>],
+) -> String {
+    let finding = match &machine.reach {
+        Reach::Asked(host) => state(host),
+        Reach::Unreachable(cause) | Reach::Foreign(cause) => format!("cannot be asked ({cause})"),
+    };
+    let names: Vec<_> = remaining
+        .iter()
+        .map(|asked| asked.machine.name.as_str())
+        .collect();
+    let advice = match rejects_workstation(situation, machine) {
+        true => REJECTION_REMEDY,
+        false => "Find the cause with 'journalctl -u kelson' on its machine, correct it",
+    };
+    format!(
+        "{} was healthy when this command began, and now {finding}. The other members could fail in the same way, so these were not \
+         restarted: {}. {advice}, and run the command again",
+        machine.name,
+        names.join(", ")
+    )
 }
 
 fn restart_command(situation: &Situation<'_>, names: &[&str]) -> String {
@@ -238,6 +290,7 @@ pub(super) fn remedy(situation: &Situation<'_>) -> String {
     };
     let repair = restart_of_hung(situation).unwrap_or_else(|| "Repair that first".to_owned());
     match situation.world.machines.iter().find(is_absent) {
+        Some(machine) if rejects_workstation(situation, machine) => REJECTION_REMEDY.to_owned(),
         Some(machine) => format!(
             "{repair}. For a member that is lost, run {}",
             situation.command("replace", &machine.name)

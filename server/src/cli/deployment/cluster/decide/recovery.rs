@@ -221,6 +221,10 @@ fn restore(situation: &Situation<'_>, cluster_id: &str) -> Step {
     let data_step = |asked: Asked<'_>| match &asked.host.data {
         // This machine is done. Another restore on it would never let the run end.
         Data::Of(identity) if identity.cluster_id == cluster_id => None,
+        // The machine gets the settings with the new place only once the old place has no data.
+        Data::Of(_) | Data::Incomplete if asked.host.changes_data_directory => {
+            Some(Step::SetAside(asked.index))
+        }
         _ if asked.machine.intent.is_managed() && asked.machine.role != Role::Replica => {
             Some(Step::Restore(asked.index))
         }

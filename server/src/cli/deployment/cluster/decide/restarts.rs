@@ -3,7 +3,7 @@
 
 use super::situation::{Asked, Situation, Standing};
 use super::{membership, outcome, quorum};
-use crate::cli::deployment::cluster::world::{Condition, Next, Restarts, Step};
+use crate::cli::deployment::cluster::world::{Condition, Intent, Machine, Next, Restarts, Step};
 
 /// Whether a running member is still to be restarted in this run.
 pub(super) fn is_due(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
@@ -86,6 +86,11 @@ pub(super) fn of_serving(situation: &Situation<'_>) -> Option<Next> {
     if let Some(unsettled_machine) = situation.asked().find(|asked| asked.host.is_in_transition()) {
         return Some(outcome::wait_for(unsettled_machine));
     }
+    // The quorum of five voters could spare a second member, but whatever broke the first would break it too.
+    if let Some(machine) = lost_during_run(situation) {
+        return (!situation.changes_members())
+            .then(|| Next::Refuse(outcome::halted_rollout(situation, machine, &machines_to_restart)));
+    }
     if let Some(asked) = machines_to_restart
         .iter()
         .find(|asked| quorum::may_stop(situation, **asked))
@@ -107,6 +112,18 @@ pub(super) fn of_serving(situation: &Situation<'_>) -> Option<Next> {
             outcome::describe_non_serving(situation),
             outcome::remedy(situation)
         ))
+    })
+}
+
+/// Returns a machine whose member was healthy when the run began, and is not healthy now. A member that the
+/// command stops on purpose does not count.
+fn lost_during_run<'a>(situation: &Situation<'a>) -> Option<&'a Machine> {
+    let indexes = situation.run_state.was_serving.iter();
+    let mut machines = indexes.map(|index| &situation.world.machines[*index]);
+    machines.find(|machine| {
+        situation.goal.recovery.is_none()
+            && machine.intent != Intent::Leave
+            && machine.serving_view().is_none()
     })
 }
 

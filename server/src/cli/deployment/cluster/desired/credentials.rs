@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use tempfile::TempDir;
+use time::OffsetDateTime;
 
 use super::Layout;
 use super::certificates::private_directory;
@@ -20,6 +21,10 @@ pub(crate) struct Credentials {
     pub access: Access,
     /// The hexadecimal serial number of the client certificate.
     pub serial: Option<String>,
+    /// The start of that certificate's validity.
+    pub valid_from: Option<OffsetDateTime>,
+    /// The path of the client certificate or of its key, if the members need that file and it does not exist.
+    pub missing_file: Option<String>,
     /// Why the members must refuse these credentials, with the remedy.
     pub lockout: Option<String>,
     /// Holds the files that are only planned, because the TLS library reads files.
@@ -49,13 +54,30 @@ impl Credentials {
             ..Access::default()
         };
         access.tls.trusted_ca_file = locate(&files.ca_file)?;
+        let path = &layout.quoted_path;
+        // Without this check, the system's CAs would be used, and every member would look untrustworthy.
+        let uses_tls = layout.members.iter().any(|member| member.urls.http.is_tls());
+        if uses_tls && files.names_ca && access.tls.trusted_ca_file.is_none() {
+            bail!(
+                "{} does not exist, and ETCDCTL_CACERT in cluster.env names it as the CA of the members' certificates. Put the file \
+                 there, or correct that variable. If the cluster has the CAs of 'kelson init', 'kelson cluster pull {path}' restores \
+                 client-ca.crt",
+                directory.show(&files.ca_file)
+            );
+        }
+        let requires_certificate = layout.members.iter().any(|member| member.requires_certificate);
+        let needs_key_pair =
+            requires_certificate || (uses_tls && files.names_key_pair && access.credentials.is_none());
+        let missing_file = [&files.certificate_file, &files.key_file]
+            .into_iter()
+            .find(|file| needs_key_pair && directory.is_missing(file))
+            .map(|file| directory.show(file));
         let paths = locate(&files.certificate_file)?.zip(locate(&files.key_file)?);
         access.tls.key_pair = paths.map(|(certificate, key)| KeyPairFiles { certificate, key });
         // The TLS library reports a file that cannot be read.
         let certificate = (access.tls.key_pair.as_ref())
             .and_then(|pair| Certificate::first_in(&std::fs::read(&pair.certificate).ok()?));
 
-        let path = &layout.quoted_path;
         let mut remedy = format!(
             "Set ETCDCTL_CERT and ETCDCTL_KEY to a valid one of root, and run 'kelson cluster pull {path}'"
         );
@@ -65,7 +87,7 @@ impl Credentials {
             remedy += &format!(". If none is left, 'kelson cluster rotate-ca {path}' issues one");
         }
         let lockout = match &certificate {
-            _ if !layout.members.iter().any(|member| member.requires_certificate) => None,
+            _ if !requires_certificate => None,
             _ if matches!(has_expired_ca, Ok(true)) => Some(format!(
                 "a CA has expired, so the members refuse new connections. First run 'kelson cluster rotate-ca {path} --force'"
             )),
@@ -73,13 +95,14 @@ impl Credentials {
                 "the members refuse {}, because it has expired. {remedy}",
                 files.certificate_file
             )),
-            None if access.tls.key_pair.is_none() => Some(format!(
-                "the members require a client certificate, and the directory has none. {remedy}"
-            )),
-            _ => None,
+            _ => missing_file.as_ref().map(|file| {
+                format!("the members require a client certificate, and {file} does not exist. {remedy}")
+            }),
         };
         Ok(Self {
             access,
+            valid_from: certificate.as_ref().map(Certificate::start),
+            missing_file,
             serial: certificate.map(|certificate| hex(&certificate.serial())),
             lockout,
             _planned_files: scratch,

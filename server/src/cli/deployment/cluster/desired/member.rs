@@ -1,6 +1,6 @@
 //! [`Member`]: one member's files and settings, validated by the code with which that member will read them.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
@@ -8,8 +8,10 @@ use anyhow::{Context, anyhow, bail};
 use super::{MemberLocation, certificates};
 use crate::base::encryption::KeySource;
 use crate::cli::deployment::cluster::world::Role;
+use crate::cli::deployment::setup::contradictions::{self, Contradiction};
 use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::cli::deployment::setup::env_file::{self, Variables};
+use crate::cli::deployment::setup::environment::is_loopback;
 use crate::cli::deployment::setup::settings::{self, Files, Sources, Unit, delivered_path};
 use crate::cli::deployment::setup::trust_log::{self, Log};
 use crate::cli::deployment::setup::{clients, data_keys};
@@ -38,7 +40,12 @@ pub(crate) struct Member {
     pub peer_listeners: Vec<SocketAddr>,
     /// The addresses on which it listens for clients and for metrics.
     pub client_listeners: Vec<SocketAddr>,
+    /// Where the workstation dials it directly.
     pub urls: ClientUrls,
+    /// Where its own machine dials it, as the far end of a tunnel through ssh.
+    pub tunnel_targets: ClientUrls,
+    /// The hosts for which its server certificate may be valid, beginning with those that it advertises.
+    pub server_hosts: Vec<String>,
     pub data_dir: String,
     /// Empty if the WAL is in the data directory.
     pub wal_dir: String,
@@ -55,10 +62,14 @@ pub(crate) struct Member {
     pub key_file: Option<String>,
     /// The absolute paths of its certificates, each with that of its key.
     pub key_pairs: Vec<(String, String)>,
+    /// The absolute paths of its CA bundles and revocation lists.
+    pub trust_files: Vec<String>,
     /// The absolute paths of all files without which it cannot start.
     pub needed_files: Vec<String>,
     /// Whether it refuses this program without a client certificate.
     pub requires_certificate: bool,
+    /// Those of its files in the directory that contradict its log.
+    pub contradictions: Vec<Contradiction>,
 }
 
 impl Member {
@@ -90,7 +101,7 @@ impl Member {
             unit: &unit,
         };
         let settings = validate(&sources).with_context(settings_file)?;
-        let member =
+        let mut member =
             Self::of(location.address.as_deref(), &settings, &sources).with_context(settings_file)?;
         if let Some(file) = &member.key_file {
             data_keys::check(&files[file]).with_context(|| show(file))?;
@@ -103,6 +114,7 @@ impl Member {
                 &delivered_file,
                 &directory.show(&location.path),
             )?;
+            member.contradictions = contradictions::of_member(directory, &location.path)?;
         }
         match member.name == location.path || location.is_removed {
             true => Ok(member),
@@ -126,6 +138,22 @@ impl Member {
         match member.name == self.name {
             true => Ok(member),
             false => Err(anyhow!("its unit gives it the name {}", member.name)),
+        }
+    }
+
+    /// Returns the reason why a member on another host cannot dial this one, if its settings show one.
+    pub(crate) fn loopback_peer_cause(&self) -> Option<String> {
+        let is_local = |url: &String| Url::parse(url).is_ok_and(|url| is_loopback(&url));
+        let listens_locally = self
+            .peer_listeners
+            .iter()
+            .all(|address| address.ip().is_loopback());
+        match self.peer_listeners.first() {
+            _ if self.peer_urls.iter().all(is_local) => {
+                Some(format!("its peer URL is {}", self.peer_urls.join(",")))
+            }
+            Some(address) if listens_locally => Some(format!("it listens for peers only on {address}")),
+            _ => None,
         }
     }
 
@@ -163,7 +191,35 @@ impl Member {
             .context("it has no peer URL")?;
         let address = checked_address(address.unwrap_or(peer_url.host()))?;
         let listen = &config.listen;
-        let grpc_url = reachable_url(&listen.client, peer_url).context("it has no client URL with a port")?;
+        let grpc_listener = best_listener(&listen.client).context("it has no client URL with a port")?;
+        let http_listener = best_listener(&listen.client_http).unwrap_or(grpc_listener);
+        let outer_host = outer_host(peer_url, &config.advertise_client_urls, &address);
+        let direct_url = |listener: &Url| match wildcard_of(listener) {
+            Some(_) => url_at(listener, &outer_host),
+            None => Ok(listener.clone()),
+        };
+        let tunnel_target = |listener: &Url| match wildcard_of(listener) {
+            // The machine may not know the name by which the workstation reaches it.
+            Some(IpAddr::V4(_)) if is_loopback(peer_url) => listener.with_host(Ipv4Addr::LOCALHOST.into()),
+            Some(IpAddr::V6(_)) if is_loopback(peer_url) => listener.with_host(Ipv6Addr::LOCALHOST.into()),
+            _ => direct_url(listener).unwrap_or_else(|_| listener.clone()),
+        };
+        let urls = ClientUrls {
+            http: direct_url(http_listener)?,
+            grpc: direct_url(grpc_listener)?,
+        };
+        let tunnel_targets = ClientUrls {
+            http: tunnel_target(http_listener),
+            grpc: tunnel_target(grpc_listener),
+        };
+        let advertised_urls = config.advertise_client_urls.iter().filter(|url| url.is_tls());
+        let mut server_hosts = Vec::new();
+        for url in advertised_urls.chain([&urls.http, &urls.grpc, peer_url]) {
+            let host = url.host_without_zone().to_owned();
+            if url.is_tcp() && wildcard_of(url).is_none() && !server_hosts.contains(&host) {
+                server_hosts.push(host);
+            }
+        }
         let client_urls = [&listen.client[..], &listen.client_http, &listen.metrics].concat();
         let sockets = |urls: &[Url]| {
             urls.iter()
@@ -197,11 +253,13 @@ impl Member {
             .map(|pair| (text(&pair.certificate), text(&pair.key)))
             .collect();
         let bundles = tls_sides.flat_map(|side| side.trusted_ca_file.iter().chain(&side.revoked_file));
+        let trust_files: Vec<_> = bundles.map(text).collect();
         let mut needed_files: Vec<_> = key_pairs
             .iter()
             .flat_map(|(certificate, key)| [certificate.clone(), key.clone()])
             .collect();
-        needed_files.extend(bundles.chain(&key_path).map(text).chain(sources.config_path()));
+        needed_files.extend(trust_files.iter().cloned());
+        needed_files.extend(key_path.iter().map(text).chain(sources.config_path()));
         // The working directory of the service, to which other paths are relative, is not known.
         needed_files.retain(|path| path.starts_with('/'));
         needed_files.sort();
@@ -225,11 +283,10 @@ impl Member {
                 .collect(),
             peer_listeners: sockets(&listen.peer),
             client_listeners: sockets(&client_urls),
-            requires_certificate: grpc_url.is_tls() && config.security.client.trusted_ca_file.is_some(),
-            urls: ClientUrls {
-                http: reachable_url(&listen.client_http, peer_url).unwrap_or(grpc_url.clone()),
-                grpc: grpc_url,
-            },
+            requires_certificate: urls.grpc.is_tls() && config.security.client.trusted_ca_file.is_some(),
+            urls,
+            tunnel_targets,
+            server_hosts,
             data_dir: absolute(&config.data_dir)?,
             wal_dir: config
                 .wal_dir
@@ -249,7 +306,9 @@ impl Member {
                 .and_then(|path| delivered_path(&path))
                 .filter(|file| sources.files.contains_key(file)),
             key_pairs,
+            trust_files,
             needed_files,
+            contradictions: Vec::new(),
         })
     }
 }
@@ -300,20 +359,41 @@ fn unknown_variable(name: &str) -> String {
     }
 }
 
-/// Returns the one of the `listeners` that another machine can most likely reach. A wildcard gets the host of
-/// `peer_url`.
-fn reachable_url(listeners: &[Url], peer_url: &Url) -> Option<Url> {
-    let ip = |url: &Url| url.bind_address().ok().map(|address| address.ip());
+/// Returns the one of the `listeners` that another machine can most likely reach.
+fn best_listener(listeners: &[Url]) -> Option<&Url> {
     let tcp_listeners = listeners.iter().filter(|url| url.is_tcp());
-    let is_loopback = |url: &Url| ip(url).is_some_and(|ip| ip.is_loopback());
     // `false` sorts first, so this prefers an address other than loopback, and then TLS.
-    let url = tcp_listeners.min_by_key(|url| (is_loopback(url), !url.is_tls()))?;
-    let is_wildcard = ip(url).is_some_and(|ip| ip.is_unspecified());
-    if !is_wildcard {
-        return Some(url.clone());
-    }
-    let (host, _) = peer_url.authority().rsplit_once(':')?;
-    Url::parse(&format!("{}://{host}:{}", url.scheme().name(), url.port())).ok()
+    tcp_listeners.min_by_key(|url| (is_loopback(url), !url.is_tls()))
+}
+
+/// Returns the address of `url` if that stands for all addresses of a machine.
+fn wildcard_of(url: &Url) -> Option<IpAddr> {
+    let ip = url.bind_address().ok()?.ip();
+    ip.is_unspecified().then_some(ip)
+}
+
+/// Returns the host at which the workstation reaches a member that listens on all addresses.
+///
+/// That is normally the host of its peer URL. A single member may have etcd's default peer URL, `localhost`,
+/// which would lead the workstation to itself. `ssh_address` then counts, unless it may be a mere alias in
+/// the configuration of ssh.
+fn outer_host(peer_url: &Url, advertised_urls: &[Url], ssh_address: &str) -> String {
+    let is_outer = |url: &&Url| url.is_tcp() && !is_loopback(url) && wildcard_of(url).is_none();
+    let advertised_url = advertised_urls.iter().find(is_outer);
+    let url = Some(peer_url)
+        .filter(is_outer)
+        .or(advertised_url.filter(|_| ssh_address.parse::<IpAddr>().is_err()));
+    url.map_or(ssh_address, Url::host).to_owned()
+}
+
+/// Returns the URL with the scheme and the port of `listener`, and with `host`.
+fn url_at(listener: &Url, host: &str) -> anyhow::Result<Url> {
+    let (scheme, port) = (listener.scheme().name(), listener.port());
+    let text = match host.contains(':') {
+        true => format!("{scheme}://[{host}]:{port}"),
+        false => format!("{scheme}://{host}:{port}"),
+    };
+    Url::parse(&text).map_err(anyhow::Error::msg)
 }
 
 /// Returns the path of a directory, which must fit a line of a systemd unit without quoting.

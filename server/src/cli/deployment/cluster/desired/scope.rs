@@ -9,7 +9,8 @@ use crate::cli::deployment::setup::members::OWN_FILES;
 use crate::cli::deployment::setup::trust_log::Change;
 use crate::cli::deployment::setup::{clients, revocation};
 
-/// What a machine gets from the directory. One that lacks the member's settings always gets everything.
+/// What a machine gets from the directory. One that lacks the member's settings, or whose member is
+/// re-created, always gets everything. Every scope also includes new revocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Everything,

@@ -3,15 +3,13 @@
 
 use super::health::RunningKey;
 use super::ownership::has_own_settings;
-use super::start::installed_certificate;
 use super::target::FORCE;
+use super::validity;
 use crate::cli::deployment::cluster::desired::{Member, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::cluster::remote::machine::Delivery;
 use crate::cli::deployment::cluster::world::{ANOTHER_BINARY, Data, THE_BINARY};
-use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::clients::{self, Issued};
-use crate::cli::deployment::setup::data_keys;
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
 use crate::cli::deployment::setup::env_file::{Variables, changed_names};
@@ -19,6 +17,7 @@ use crate::cli::deployment::setup::environment::CLUSTER_STATE;
 use crate::cli::deployment::setup::rotation::Stage;
 use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
 use crate::cli::deployment::setup::trust_log::{self, Change, Log};
+use crate::cli::deployment::setup::{data_keys, revocation};
 use crate::config::flags;
 
 /// The variables that a running member has no further use for, so that their change needs no restart.
@@ -63,7 +62,10 @@ impl Differences<'_> {
                 self.facts.has_unit && self.facts.lacks_drop_in,
                 "a drop-in that keeps a removed member stopped",
             ),
-            (self.facts.lacks_needrestart_exemption, "an exemption from needrestart"),
+            (
+                self.facts.lacks_needrestart_exemption,
+                "an exemption from needrestart",
+            ),
         ];
         let mut outdated: Vec<_> = prerequisites
             .iter()
@@ -119,7 +121,7 @@ impl Differences<'_> {
             self.changed_files()
                 .into_iter()
                 .map(|(path, _)| path)
-                .filter(|path| self.is_read_at_start(path)),
+                .filter(|path| self.is_restarted_for(path)),
         );
         reasons
     }
@@ -155,7 +157,9 @@ impl Differences<'_> {
             .collect();
         let changes_file = files.iter().any(|(path, _)| self.is_read_at_start(path));
         let has_binary = self.binary != BinaryState::Installed;
-        let can_fail = has_binary || self.lags_behind_first_key() || changes_file || !variables.is_empty();
+        let restarts_for_file = files.iter().any(|(path, _)| self.is_restarted_for(path));
+        let can_fail =
+            has_binary || self.lags_behind_first_key() || restarts_for_file || !variables.is_empty();
         // Once `kelson.env` has lost a variable such as `HTTPS_PROXY`, a later run would take the process's
         // copy for one from systemd. Without the mark, that run would skip the restart.
         let deletes_unprefixed_variable = variables
@@ -203,13 +207,8 @@ impl Differences<'_> {
                 "{} belongs to a package. Upgrade the package on each machine, and run 'kelson cluster apply'",
                 facts.binary
             ))
-        } else if let Some(path) = self.certificate_that_would_expire() {
-            // The member would load it within seconds. No log shows a renewal by release 0.8.0 or by another
-            // CA.
-            Some(format!(
-                "its machine has a valid {path}, and the directory's has expired. Run 'kelson cluster pull {directory}', and then \
-                 this command again"
-            ))
+        } else if let Some(cause) = validity::obstacle_to_delivery(member, facts, directory) {
+            Some(cause)
         } else {
             // After a restart, the member would find the new directory empty.
             let name = changed_directories.next().filter(|_| facts.is_running)?;
@@ -217,20 +216,6 @@ impl Differences<'_> {
                 "{name} has changed, and no command moves data. Stop the member, move its files, and run the command again"
             ))
         }
-    }
-
-    /// Returns the path of a valid certificate that a delivery would replace by an expired one.
-    fn certificate_that_would_expire(&self) -> Option<&str> {
-        let mut paths = self
-            .member
-            .key_pairs
-            .iter()
-            .map(|(certificate, _)| certificate.as_str());
-        paths.find(|path| {
-            let delivered = self.member.file_at(path).and_then(Certificate::first_in);
-            let both = delivered.zip(installed_certificate(self.facts, path));
-            both.is_some_and(|(delivered, installed)| delivered.has_expired() && !installed.has_expired())
-        })
     }
 
     /// Returns the paths and the new contents of the files that differ.
@@ -323,6 +308,12 @@ impl Differences<'_> {
             .map(|path| &self.member.files[path][..])
     }
 
+    /// Whether this command restarts the member for a change of the file at `path`. Revocations from beyond
+    /// the scope take effect for new connections, and leave the restart to `apply`.
+    fn is_restarted_for(&self, path: &str) -> bool {
+        self.is_read_at_start(path) && (path != revocation::FILE || self.scope.has_file(self.member, path))
+    }
+
     /// Whether a setting names the file at `path`, and a change of that file needs a restart.
     fn is_read_at_start(&self, path: &str) -> bool {
         let absolute_path = format!("{CONFIG_DIRECTORY}/{path}");
@@ -352,7 +343,7 @@ fn change(name: &str, from: &Variables, to: &Variables) -> String {
 }
 
 /// Whether the plan may print `value`. An unknown variable or a URL with a user could hold a password.
-fn may_show(name: &str, value: &str) -> bool {
+pub(super) fn may_show(name: &str, value: &str) -> bool {
     let is_public = match name.strip_prefix("ETCD_") {
         Some(flag) => {
             let flag = flag.to_lowercase().replace('_', "-");

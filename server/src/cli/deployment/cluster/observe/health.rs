@@ -17,6 +17,8 @@ pub(super) struct Health {
     pub report: Option<Box<Report>>,
     pub key: RunningKey,
     pub work: Work,
+    /// Whether the member is running, but TLS has failed or the member has denied the request.
+    pub is_rejecting: bool,
 }
 
 /// The data key with which a running member encrypts.
@@ -60,6 +62,7 @@ impl Health {
             report: None,
             key: RunningKey::Unreported,
             work,
+            is_rejecting: false,
         };
         match answer {
             // Otherwise one member could be counted twice towards the quorum.
@@ -83,6 +86,10 @@ impl Health {
                 let (finding, _remedy) = wait.explain();
                 without_report(Condition::Idle(finding.to_owned()), work)
             }
+            Answer::Rejected(cause) => Self {
+                is_rejecting: true,
+                ..without_report(Condition::Unknown(cause), Work::None)
+            },
             Answer::Failed(cause) => without_report(Condition::Unknown(cause), Work::None),
         }
     }
@@ -138,6 +145,7 @@ impl Health {
                 .map_or(RunningKey::Plaintext, RunningKey::Id),
             work: if is_behind { Work::CatchingUp } else { Work::None },
             report: Some(report),
+            is_rejecting: false,
         }
     }
 

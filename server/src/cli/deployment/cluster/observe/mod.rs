@@ -3,23 +3,29 @@
 //! `site.rs` follows one machine through a run, and is the only file that does I/O. `ownership.rs` says whose
 //! machine it is, and `target.rs` what it is to run. `differences.rs` compares it with that, `undone.rs`
 //! finds the changes that an outdated directory would undo, and `start.rs` finds what would fail a start.
+//! `recreation.rs` says what a re-created member gets, and `validity.rs` checks the dates of certificates.
+//! `revocations.rs` finds the members that accept a revoked client.
 //! `health.rs` reads the member's answer, and `progress.rs` follows that over time.
 
 mod differences;
 mod health;
 mod ownership;
 mod progress;
+mod recreation;
+mod revocations;
 mod site;
 mod start;
 mod target;
 #[cfg(test)]
 mod tests;
 mod undone;
+mod validity;
 
+use self::revocations::Revocations;
 pub(super) use self::site::{Context, Site, Unreachable};
 pub(super) use self::target::FORCE;
 use self::undone::Comparison;
-use super::desired::Scope;
+use super::desired::{Credentials, Scope};
 use super::remote::concurrently;
 use super::world::{Data, Intent, Machine, Reach};
 
@@ -28,10 +34,50 @@ pub(super) fn refresh(sites: &mut [Site], context: &Context<'_>) {
     concurrently(sites, |site| site.refresh(context));
 }
 
+/// Decides which of its own files each machine keeps if its member is re-created. This is done once, because
+/// the decision depends on files that the run changes.
+pub(super) fn choose_kept_files(sites: &mut [Site]) {
+    let all_facts: Vec<_> = sites.iter().map(|site| &site.facts).collect();
+    let kept_files = |site: &Site| match site.has_moved {
+        true => Default::default(),
+        false => recreation::kept_files(&site.wanted, &site.facts, &all_facts),
+    };
+    let choices: Vec<_> = sites.iter().map(kept_files).collect();
+    for (site, kept_files) in sites.iter_mut().zip(choices) {
+        site.kept_files = kept_files;
+        site.update_target();
+    }
+}
+
+/// Returns why the members refuse `credentials`, if those are not valid yet on any machine.
+pub(super) fn premature_credentials(
+    sites: &[Site],
+    credentials: &Credentials,
+    directory: &str,
+) -> Option<String> {
+    let start = credentials.valid_from?;
+    let asked_sites = sites
+        .iter()
+        .filter(|site| site.remote.is_ok() && site.member.requires_certificate);
+    let facts = asked_sites
+        .map(|site| &site.facts)
+        .max_by_key(|facts| facts.now())?;
+    (facts.now() < start)
+        .then(|| validity::not_valid_yet("the client certificate in cluster.env", start, facts, directory))
+}
+
 /// Returns the machines as [`refresh`] has last seen them.
 pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
     let reachable_sites = sites.iter().filter(|site| site.remote.is_ok());
-    let own_clusters = ownership::own_clusters(reachable_sites.map(|site| (&site.wanted, &site.facts)));
+    let own_clusters =
+        ownership::own_clusters(reachable_sites.clone().map(|site| (&site.wanted, &site.facts)));
+    let mut revocations = Revocations::default();
+    for site in reachable_sites.filter(|site| site.intent != Intent::Leave) {
+        revocations.in_directory.merge(&site.wanted.log().revocations());
+        if ownership::has_own_settings(&site.wanted, &site.facts) {
+            revocations.on_machines.merge(&site.facts.trust_log.revocations());
+        }
+    }
     let machine = |site: &Site| Machine {
         name: site.member.name.clone(),
         address: site.member.address.clone(),
@@ -45,7 +91,7 @@ pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
         ) {
             (Err(cause), _) => Reach::Unreachable(cause.to_string()),
             (Ok(_), Some(cause)) => Reach::Foreign(cause),
-            (Ok(_), None) => Reach::Asked(Box::new(site.host(context))),
+            (Ok(_), None) => Reach::Asked(Box::new(site.host(context, &revocations))),
         },
         sighting: site.sighting.clone(),
     };
@@ -53,12 +99,12 @@ pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
 }
 
 /// Describes a change that the directory lacks, and that a run on `sites` would undo. `machines` are those
-/// sites in the world.
+/// sites in the world. Also returns the `--set` flags that would revert the settings among such changes.
 pub(super) fn undone_change(
     sites: &[Site],
     machines: &[Machine],
     own_serial: Option<&str>,
-) -> Option<String> {
+) -> (Option<String>, Vec<String>) {
     let present_sites = sites
         .iter()
         .zip(machines)
@@ -72,10 +118,11 @@ pub(super) fn undone_change(
     // change that the directory would undo on another machine.
     let installs_member = asked_sites.clone().any(|site| {
         site.intent.is_managed()
-            && site.scope == Scope::Everything
+            && site.final_scope() == Scope::Everything
             && (!site.was_installed || site.intent != Intent::Keep)
     });
-    asked_sites.filter(|site| site.was_installed).find_map(|site| {
+    let (mut change, mut reverting_flags) = (None, Vec::new());
+    for site in asked_sites.filter(|site| site.was_installed) {
         let comparison = Comparison {
             wanted: &site.wanted,
             facts: &site.facts,
@@ -84,7 +131,7 @@ pub(super) fn undone_change(
             own_serial,
         };
         let own_scope = if site.intent.is_managed() {
-            site.scope
+            site.final_scope()
         } else {
             Scope::Nothing
         };
@@ -92,15 +139,20 @@ pub(super) fn undone_change(
             && site.facts.data != Data::None
             && comparison.replaces_unread_files()
         {
-            return Some(format!(
+            change.get_or_insert(format!(
                 "it has never had the files of the machine of {}",
                 site.wanted.name
             ));
         }
-        comparison.undone_change(if installs_member {
+        let scope = if installs_member {
             Scope::Everything
         } else {
             own_scope
-        })
-    })
+        };
+        change = change.or_else(|| comparison.undone_change(scope));
+        reverting_flags.extend(comparison.reverting_flags(scope));
+    }
+    reverting_flags.sort();
+    reverting_flags.dedup();
+    (change, reverting_flags)
 }

@@ -1,6 +1,7 @@
 //! [`Site`]: a member's machine during a run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -8,14 +9,18 @@ use anyhow::Context as _;
 use super::differences::{BinaryState, Differences};
 use super::health::{self, Health};
 use super::progress::{Failure, Progress};
+use super::recreation::{self, Recreation};
+use super::revocations::Revocations;
 use super::{ownership, start, target};
 use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
 use crate::cli::deployment::cluster::desired::{ClientUrls, Member, Scope};
 use crate::cli::deployment::cluster::remote::api::Api;
-use crate::cli::deployment::cluster::remote::facts::Facts;
+use crate::cli::deployment::cluster::remote::facts::{Facts, own_boot_id};
 use crate::cli::deployment::cluster::remote::machine::{Delivery, Remote};
-use crate::cli::deployment::cluster::world::{Condition, Fallback, Host, Intent, View};
+use crate::cli::deployment::cluster::world::{Condition, Data, Fallback, Host, Intent, View};
+use crate::cli::deployment::setup::contradictions::Repair;
 use crate::cli::deployment::setup::environment::{self, PEER_URLS};
+use crate::config::urls::Url;
 use crate::frontend::status_page::report::Report;
 
 /// What all sites of a run share.
@@ -49,7 +54,7 @@ pub(crate) struct Site {
     /// The member as the machine is to run it, with only the part of `wanted` that `scope` covers.
     pub member: Member,
     pub intent: Intent,
-    /// What the machine gets. It is final after the first observation.
+    /// What the machine gets. After the first observation, it changes only when the member is re-created.
     pub scope: Scope,
     /// Whether the member's disk has come from another address.
     pub has_moved: bool,
@@ -65,6 +70,13 @@ pub(crate) struct Site {
     pub is_worth_calling: bool,
     /// The variables that the machine gets beyond `scope`.
     pub named_variables: Vec<&'static str>,
+    /// The files that the machine keeps if its member is re-created.
+    pub(super) kept_files: BTreeSet<String>,
+    recreation: Recreation,
+    /// The member that the machine is to run once it is re-created, while that has not begun.
+    successor: Option<anyhow::Result<Member>>,
+    /// The facts about the places that `successor` uses, if those are not the places of `member`.
+    successor_facts: Option<Facts>,
     is_observed: bool,
     /// Why the machine's settings and the directory's give no valid member.
     invalid_settings: Option<String>,
@@ -93,6 +105,10 @@ impl Site {
             sighting: None,
             is_worth_calling: true,
             named_variables: Vec::new(),
+            kept_files: BTreeSet::new(),
+            recreation: Recreation::No,
+            successor: None,
+            successor_facts: None,
             is_observed: false,
             invalid_settings: None,
             health: Health::default(),
@@ -111,6 +127,40 @@ impl Site {
         self.update_target();
     }
 
+    /// Whether the run is expected to re-create the member, on a machine that has its settings.
+    pub(crate) fn is_recreated(&self) -> bool {
+        match self.recreation {
+            Recreation::No => false,
+            Recreation::Possible => self.health.condition != Condition::Serving,
+            Recreation::Certain | Recreation::Begun => true,
+        }
+    }
+
+    /// Notes that a restore re-creates the member, even if it is healthy.
+    pub(crate) fn expect_restore(&mut self) {
+        if self.recreation == Recreation::Possible {
+            self.recreation = Recreation::Certain;
+            self.advance_recreation();
+        }
+    }
+
+    /// Notes that the member is the survivor of `recover`, which keeps its data and its settings.
+    pub(crate) fn expect_survival(&mut self) {
+        if self.recreation == Recreation::Possible {
+            self.recreation = Recreation::No;
+            self.update_target();
+        }
+    }
+
+    /// Returns what the machine has got by the end of the run.
+    pub(crate) fn final_scope(&self) -> Scope {
+        if self.is_recreated() {
+            Scope::Everything
+        } else {
+            self.scope
+        }
+    }
+
     /// Calls `operation` with the machine. The error names the member.
     pub(crate) fn on_machine<T>(
         &mut self,
@@ -126,9 +176,46 @@ impl Site {
     /// Returns the URLs at which the member has last answered.
     pub(crate) fn urls(&self) -> &ClientUrls {
         match self.tunnels() {
-            Some(tunnels) if self.uses_tunnel => tunnels,
+            Some(tunnels) if self.uses_tunnel || self.direct_route().is_none() => tunnels,
             _ => &self.member.urls,
         }
+    }
+
+    /// Returns the URL of the member's report, unless that would lead the workstation to its own loopback
+    /// interface, on which another member may listen.
+    fn direct_route(&self) -> Option<&Url> {
+        let Member { urls, address, .. } = &self.member;
+        let is_workstation = || {
+            address == "localhost"
+                || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+                || own_boot_id().as_ref() == Some(&self.facts.boot_id)
+        };
+        (!environment::is_loopback(&urls.http) || is_workstation()).then_some(&urls.http)
+    }
+
+    /// Returns the URLs of the member's report: the direct one, and then the one through ssh.
+    pub(crate) fn routes(&self) -> Vec<&Url> {
+        let tunnel = self.tunnels().map(|tunnels| &tunnels.http);
+        self.direct_route().into_iter().chain(tunnel).collect()
+    }
+
+    /// Returns each URL that leads to the member, with the hosts for which its certificate may be valid.
+    pub(crate) fn server_hosts(&self) -> impl Iterator<Item = (Url, Vec<String>)> {
+        let routes = [&self.wanted.urls, &self.member.urls]
+            .into_iter()
+            .chain(self.tunnels());
+        routes.flat_map(|urls| [&urls.http, &urls.grpc]).map(|url| {
+            let mut hosts = self.member.server_hosts.clone();
+            if !hosts.iter().any(|host| host == url.host()) {
+                hosts.push(url.host().to_owned());
+            }
+            (url.clone(), hosts)
+        })
+    }
+
+    /// Whether the member is running, but TLS has failed or the member has denied the request for its report.
+    pub(crate) fn is_rejecting(&self) -> bool {
+        self.health.is_rejecting
     }
 
     /// Returns the URLs that lead to the member through ssh.
@@ -148,10 +235,16 @@ impl Site {
 
     /// Returns the variables and the files in which the machine will still differ from the directory.
     pub(crate) fn undelivered_items(&self) -> Vec<String> {
-        let delivered_items = self.differences().changed_items();
+        let mut delivered_items = self.differences().changed_items();
+        delivered_items.extend(self.items_after_recreation());
         let mut items = self.differences_from_directory().changed_items();
         items.retain(|item| !delivered_items.contains(item));
         items
+    }
+
+    /// Returns the variables and the files that the machine gets only once its member is re-created.
+    pub(crate) fn items_after_recreation(&self) -> Vec<String> {
+        self.added_by_recreation(|differences| differences.changed_items())
     }
 
     /// Whether the machine's file of keys, or the running member, has another first key than the directory.
@@ -181,12 +274,11 @@ impl Site {
     pub(super) fn refresh(&mut self, context: &Context<'_>) {
         if let Err(cause) = self.ask_machine(context) {
             self.remote = Err(cause.into());
-            self.health = Health::default();
-            if self.is_worth_calling {
-                let (answer, _route) = context.api.ask(&[&self.member.urls.http]);
-                self.health = Health::of(&self.member, answer);
-            }
-            self.is_worth_calling = self.health.view.is_some();
+            self.health = match self.direct_route().filter(|_| self.is_worth_calling) {
+                Some(url) => Health::of(&self.member, context.api.ask(&[url]).0),
+                None => Health::default(),
+            };
+            self.is_worth_calling = self.health.view.is_some() || self.health.is_rejecting;
             self.sighting = if self.health.condition == Condition::Serving {
                 self.health.view.clone()
             } else {
@@ -196,15 +288,12 @@ impl Site {
     }
 
     fn ask_machine(&mut self, context: &Context<'_>) -> anyhow::Result<()> {
-        self.read_facts()?;
-        let remote = self.remote.as_mut().map_err(|cause| cause.clone())?;
+        self.read_facts(context.directory)?;
         self.health = match self.facts.is_running {
             true => {
-                let tunnel = remote.tunnels().map(|tunnels| &tunnels.http);
-                let routes: Vec<_> = [&self.member.urls.http].into_iter().chain(tunnel).collect();
-                let (answer, route) = context.api.ask(&routes);
+                let (answer, route) = context.api.ask(&self.routes());
                 if route.is_some() {
-                    self.uses_tunnel = route == tunnel;
+                    self.uses_tunnel = route != self.direct_route();
                 }
                 Health::of(&self.member, answer)
             }
@@ -216,6 +305,7 @@ impl Site {
                 Failure::Exit => "has exited".to_owned(),
                 Failure::Stuck => format!("has not come to serve ({})", self.health.cause()),
             };
+            let remote = self.remote.as_mut().map_err(|cause| cause.clone())?;
             self.failure = Some(match remote.last_log_line(&self.member) {
                 Some(line) => format!(
                     "{symptom}, and its last log line is {}",
@@ -230,7 +320,7 @@ impl Site {
 
     /// Reads the facts, and derives the member that the machine is to run. The places to examine depend on
     /// that member, so the facts are read once more if those have changed.
-    fn read_facts(&mut self) -> anyhow::Result<()> {
+    fn read_facts(&mut self, directory: &str) -> anyhow::Result<()> {
         let places = |member: &Member| {
             let listeners = [&member.peer_listeners[..], &member.client_listeners].concat();
             (
@@ -241,13 +331,11 @@ impl Site {
                 listeners,
             )
         };
+        let is_first_observation = !self.is_observed;
         for _ in 0..2 {
             let examined_places = places(&self.member);
-            self.facts = self
-                .remote
-                .as_mut()
-                .map_err(|cause| cause.clone())?
-                .facts(&self.member, &self.wanted)?;
+            let remote = self.remote.as_mut().map_err(|cause| cause.clone())?;
+            self.facts = remote.facts(&self.member, &self.wanted)?;
             if !self.is_observed {
                 self.choose_scope();
             }
@@ -255,6 +343,19 @@ impl Site {
             if places(&self.member) == examined_places {
                 break;
             }
+        }
+        self.successor_facts = match (&self.successor, &mut self.remote) {
+            (Some(Ok(successor)), Ok(remote)) if places(successor) != places(&self.member) => {
+                Some(remote.facts(successor, &self.wanted)?)
+            }
+            _ => None,
+        };
+        self.advance_recreation();
+        if is_first_observation
+            && self.recreation == Recreation::Possible
+            && self.needs_directory_to_start(directory)
+        {
+            self.begin_recreation();
         }
         Ok(())
     }
@@ -267,10 +368,13 @@ impl Site {
         let has_wanted_url = installed_urls
             .iter()
             .any(|url| self.wanted.peer_urls.contains(&url.to_string()));
+        // `add` also takes back a member whose removal was interrupted, and starts it on its data.
+        let is_taken_back =
+            self.intent == Intent::Join && !self.facts.is_running && self.facts.data != Data::None;
         self.scope = match self.scope {
             _ if !self.was_installed => Scope::Everything,
-            // A repeated `add` or `replace` finds its work done.
-            Scope::Everything if is_named && self.facts.is_running && has_wanted_url => Scope::Members,
+            // A repeated `add` or `replace` may find its work done.
+            Scope::Everything if is_named && has_wanted_url && !is_taken_back => Scope::Members,
             // An interrupted `recover` has given the member its new address only in the directory.
             Scope::Members
                 if self.intent == Intent::Join && !has_wanted_url && !installed_urls.is_empty() =>
@@ -280,10 +384,62 @@ impl Site {
             }
             scope => scope,
         };
+        if is_named && self.scope != Scope::Everything {
+            self.recreation = Recreation::Possible;
+        }
     }
 
-    fn update_target(&mut self) {
+    /// Gives the machine the scope of a re-created member, as soon as no step needs its own settings any
+    /// more.
+    fn advance_recreation(&mut self) {
+        let facts = &self.facts;
+        // If a machine's settings are invalid, its data may be at a place that was not examined.
+        let may_be_survivor = self.intent == Intent::Join && facts.has_data_elsewhere;
+        let is_empty = facts.data == Data::None && !facts.is_running && !may_be_survivor;
+        let is_due = match self.recreation {
+            Recreation::Possible => is_empty,
+            // A restore replaces the data in place.
+            Recreation::Certain => is_empty || !self.changes_data_directory(),
+            Recreation::No | Recreation::Begun => false,
+        };
+        if is_due {
+            self.begin_recreation();
+        }
+    }
+
+    fn begin_recreation(&mut self) {
+        self.recreation = Recreation::Begun;
+        self.scope = Scope::Everything;
+        self.update_target();
+        if let Some(facts) = self.successor_facts.take() {
+            self.facts = facts;
+        }
+    }
+
+    /// Whether the re-created member is to keep its data or its WAL at another place than the present one.
+    fn changes_data_directory(&self) -> bool {
+        let Some(Ok(successor)) = &self.successor else {
+            return false;
+        };
+        (&successor.data_dir, &successor.wal_dir) != (&self.member.data_dir, &self.member.wal_dir)
+    }
+
+    /// Whether only the directory's files let the member start, as after the expiry of the machine's
+    /// certificates. Such a member gets those files at once, because it cannot be a survivor with its own.
+    fn needs_directory_to_start(&self, directory: &str) -> bool {
+        self.intent == Intent::Join
+            && !self.changes_data_directory()
+            && !self.facts.has_data_elsewhere
+            && self.own_start_obstacle(directory).is_some()
+            && self.successor_start_obstacle(directory).is_none()
+    }
+
+    pub(super) fn update_target(&mut self) {
+        let recreated_member = || recreation::member(&self.wanted, &self.facts, &self.kept_files);
+        self.successor =
+            matches!(self.recreation, Recreation::Possible | Recreation::Certain).then(recreated_member);
         let target = match self.was_installed {
+            true if self.recreation == Recreation::Begun => recreated_member(),
             true => target::of(&self.wanted, &self.facts, self.scope, &self.named_variables),
             false => Ok(self.wanted.clone()),
         };
@@ -346,13 +502,90 @@ impl Site {
         }
     }
 
-    pub(super) fn host(&self, context: &Context<'_>) -> Host {
+    /// Calls `read` with the differences that the machine will have once its old member is stopped and
+    /// re-created. Returns `None` if that is not to come, and an error if its settings would be invalid.
+    fn with_successor<T>(&self, read: impl FnOnce(&Differences<'_>) -> T) -> Option<Result<T, String>> {
+        let member = match self.successor.as_ref().filter(|_| self.is_recreated())? {
+            Ok(member) => member,
+            Err(error) => return Some(Err(format!("{error:#}"))),
+        };
+        let facts = &Facts {
+            is_running: false,
+            ..self.successor_facts.as_ref().unwrap_or(&self.facts).clone()
+        };
+        Some(Ok(read(&Differences {
+            member,
+            facts,
+            scope: Scope::Everything,
+            ..self.differences()
+        })))
+    }
+
+    /// Returns what `list` finds only once the member is re-created.
+    fn added_by_recreation(&self, list: impl Fn(&Differences<'_>) -> Vec<String>) -> Vec<String> {
+        let present_items = list(&self.differences());
+        let mut items = self.with_successor(list).and_then(Result::ok).unwrap_or_default();
+        items.retain(|item| !present_items.contains(item));
+        items
+    }
+
+    /// Returns why the machine cannot get what the run has for it.
+    fn obstacle(&self, directory: &str) -> Option<String> {
+        // A command that delivers no settings is stopped by the machine's only if it would start that member.
+        let invalid_delivery = self
+            .invalid_settings
+            .clone()
+            .filter(|_| self.scope == Scope::Everything);
+        let of_successor = self.with_successor(|differences| differences.obstacle(directory));
+        let own = || {
+            self.differences()
+                .obstacle(directory)
+                .filter(|_| self.may_start_with_own_settings())
+        };
+        invalid_delivery
+            .or_else(|| self.contradiction(directory))
+            .or_else(|| of_successor?.unwrap_or_else(Some))
+            .or_else(own)
+    }
+
+    /// Returns the refusal of a file that the machine is to get, and that contradicts the directory's log.
+    pub(crate) fn contradiction(&self, directory: &str) -> Option<String> {
+        let scope = self.final_scope();
+        let contradiction = self.wanted.contradictions.iter().find(|contradiction| {
+            // `rotate-ca` is the way out if the keys of the CAs are lost, and it replaces each of these
+            // files.
+            let is_last_resort = scope == Scope::Certificates && contradiction.repair == Repair::None;
+            scope.has_file(&self.wanted, contradiction.file) && !is_last_resort
+        })?;
+        Some(contradiction.refusal(&self.wanted.name, directory))
+    }
+
+    /// Whether the run may start [`Self::member`], as opposed to only its successor.
+    fn may_start_with_own_settings(&self) -> bool {
+        let is_replaced = self.intent == Intent::Replace || self.recreation == Recreation::Certain;
+        !(is_replaced && self.successor.is_some() && self.is_recreated())
+    }
+
+    fn own_start_obstacle(&self, directory: &str) -> Option<String> {
+        let invalid_installation = self
+            .invalid_settings
+            .clone()
+            .filter(|_| self.scope != Scope::Everything);
+        invalid_installation.or_else(|| start::obstacle(&self.member, &self.facts, directory))
+    }
+
+    fn successor_start_obstacle(&self, directory: &str) -> Option<String> {
+        self.with_successor(|differences| start::obstacle(differences.member, differences.facts, directory))?
+            .unwrap_or_else(Some)
+    }
+
+    /// Returns the machine's state. `revocations` are those that the directory or any machine records.
+    pub(super) fn host(&self, context: &Context<'_>, revocations: &Revocations) -> Host {
         let facts = &self.facts;
         let differences = self.differences();
-        // A command that delivers no settings is stopped by the machine's only if it would start that member.
-        let (invalid_delivery, invalid_installation) = match self.scope {
-            Scope::Everything => (self.invalid_settings.clone(), None),
-            _ => (None, self.invalid_settings.clone()),
+        let own_start_obstacle = || {
+            self.own_start_obstacle(context.directory)
+                .filter(|_| self.may_start_with_own_settings())
         };
         Host {
             data: facts.data.clone(),
@@ -366,18 +599,22 @@ impl Site {
             is_enabled: facts.is_enabled,
             records_founding: ownership::records_founding(&self.wanted, facts),
             unknown_peers: ownership::unknown_peers(&self.wanted, facts, context.known_peers),
-            obstacle: invalid_delivery.or_else(|| differences.obstacle(context.directory)),
-            start_obstacle: invalid_installation
-                .or_else(|| start::obstacle(&self.member, facts, context.directory)),
+            obstacle: self.obstacle(context.directory),
+            start_obstacle: self
+                .successor_start_obstacle(context.directory)
+                .or_else(own_start_obstacle),
             needs_upload: self.binary == BinaryState::Absent,
             outdated: differences.outdated(),
+            outdated_after_recreation: self.added_by_recreation(|differences| differences.outdated()),
+            changes_data_directory: self.recreation == Recreation::Certain,
+            accepted_revoked_client: revocations.accepted_client(&self.wanted, facts),
             restart_reasons: differences.restart_reasons(),
             fallback: match facts.has_former {
                 false => Fallback::None,
                 true if differences.runs_what_is_installed() => Fallback::Superseded,
                 true => Fallback::Needed,
             },
-            free_bytes: facts.free_bytes,
+            free_bytes: self.successor_facts.as_ref().unwrap_or(facts).free_bytes,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Finds what would keep a member from serving after a start. No I/O.
 
+use super::validity;
 use crate::cli::deployment::cluster::desired::Member;
 use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 
 /// Returns why `member` could not start on its machine, with the remedy. `directory` is the cluster's
@@ -10,7 +10,7 @@ use crate::cli::deployment::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 pub(super) fn obstacle(member: &Member, facts: &Facts, directory: &str) -> Option<String> {
     ignored_settings(facts)
         .or_else(|| missing_files(member, facts, directory))
-        .or_else(|| expired_certificate(member, facts, directory))
+        .or_else(|| validity::obstacle_to_start(member, facts, directory))
         .or_else(|| taken_port(member, facts))
 }
 
@@ -53,25 +53,6 @@ fn missing_files(member: &Member, facts: &Facts, directory: &str) -> Option<Stri
         );
     }
     Some(text)
-}
-
-/// Returns the certificate that the machine has at the absolute `path`.
-pub(super) fn installed_certificate(facts: &Facts, path: &str) -> Option<Certificate> {
-    Certificate::first_in(facts.needed_files.get(path)?)
-}
-
-fn expired_certificate(member: &Member, facts: &Facts, directory: &str) -> Option<String> {
-    member.key_pairs.iter().find_map(|(path, _)| {
-        let delivered_certificate = member.file_at(path).and_then(Certificate::first_in);
-        let certificate = delivered_certificate.or_else(|| installed_certificate(facts, path))?;
-        certificate.has_expired().then(|| {
-            format!(
-                "its certificate {path} expired on {}. First renew it. With the CAs of 'kelson init', run 'kelson certs renew \
-                 {directory} && kelson cluster apply {directory}', which needs no quorum",
-                certificate.expiry().date()
-            )
-        })
-    })
 }
 
 fn taken_port(member: &Member, facts: &Facts) -> Option<String> {

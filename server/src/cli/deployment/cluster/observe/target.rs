@@ -10,6 +10,7 @@ use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
 use crate::cli::deployment::setup::env_file::{changed_names, parse_leniently};
 use crate::cli::deployment::setup::environment::{CLUSTER_STATE, with_setting};
+use crate::cli::deployment::setup::revocation;
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
 use crate::cli::deployment::setup::settings::{Files, delivered_path};
 use crate::cli::deployment::setup::trust_log::{self, Change};
@@ -29,7 +30,12 @@ pub(super) fn of(
         return wanted.with_files(&wanted.files, &facts.unit);
     }
     let mut files: Files = wanted.files.clone();
-    files.retain(|path, _| scope.has_file(wanted, path) || path == CLUSTER_ID_FILE);
+    let has_revocations = gets_revocations(wanted, facts);
+    files.retain(|path, _| {
+        scope.has_file(wanted, path)
+            || path == CLUSTER_ID_FILE
+            || (has_revocations && path == revocation::FILE)
+    });
     files.insert(
         MEMBER_SETTINGS.to_owned(),
         settings(wanted, facts, scope, named_variables)?,
@@ -38,7 +44,10 @@ pub(super) fn of(
         trust_log::FILE.to_owned(),
         wanted
             .log()
-            .only(|change| scope.has_change(wanted, change))
+            .only(|change| {
+                scope.has_change(wanted, change)
+                    || (has_revocations && matches!(change, Change::Revoked { .. }))
+            })
             .text()
             .into(),
     );
@@ -56,6 +65,12 @@ pub(super) fn of(
     let missed = wanted.log().missed(&facts.trust_log);
     let lost_files: Files = needed_paths
         .filter(|file| !missed.changes().any(|change| change == Change::Replaced { file }))
+        .filter(|file| {
+            !wanted
+                .contradictions
+                .iter()
+                .any(|contradiction| contradiction.file == file)
+        })
         .filter(|path| !facts.digests.contains_key(path) && !files.contains_key(path))
         .filter_map(|path| Some((path.clone(), wanted.files.get(&path)?.clone())))
         .collect();
@@ -64,6 +79,31 @@ pub(super) fn of(
     }
     files.extend(lost_files);
     wanted.with_files(&files, &facts.unit).context(context)
+}
+
+/// Whether the machine gets the directory's revocation list, whatever the scope is. Otherwise a command could
+/// start a member that was down during a revocation, and let the revoked client back in.
+fn gets_revocations(wanted: &Member, facts: &Facts) -> bool {
+    let (variable, path) = revocation::SETTING;
+    let mut contradictions = wanted.contradictions.iter();
+    wanted.log().extends_revocations_of(&facts.trust_log)
+        && [
+            facts.setting(variable),
+            wanted.flattened.get(variable).map(String::as_str),
+        ] == [Some(path); 2]
+        && !contradictions.any(|contradiction| contradiction.file == revocation::FILE)
+}
+
+/// Whether the machine's unit passes the flag of the variable `name`. A member refuses a setting that is
+/// both.
+pub(super) fn is_flag_of_unit(facts: &Facts, name: &str) -> bool {
+    let flag = name.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
+    let mut given_flags = facts
+        .unit
+        .arguments
+        .iter()
+        .filter_map(|word| word.split('=').next()?.strip_prefix('-'));
+    given_flags.any(|given| given.strip_prefix('-').unwrap_or(given) == flag)
 }
 
 /// Returns the machine's `kelson.env` with the variables of `wanted` that are delivered.
@@ -77,23 +117,12 @@ fn settings(
     let installed = parse_leniently(&installed_text);
     // No machine may keep a setting with which it would start a second cluster.
     let is_safeguard = |name: &str| name == FORCE || (name == CLUSTER_STATE && !wanted.bootstraps);
-    // A member refuses a variable whose flag is in the unit, and a rescue must not fail for that.
-    let is_flag_of_unit = |name: &str| {
-        let flag = format!(
-            "-{}",
-            name.trim_start_matches("ETCD_").to_lowercase().replace('_', "-")
-        );
-        facts.unit.arguments.iter().any(|word| {
-            word.split('=')
-                .next()
-                .is_some_and(|given| given == flag || given == format!("-{flag}"))
-        })
-    };
     let mut text = installed_text.clone();
     for name in changed_names(&installed, &wanted.variables) {
         let is_delivered =
             scope.has_variable(name) || named_variables.contains(&name.as_str()) || is_safeguard(name);
-        if is_delivered && (scope == Scope::Address || !is_flag_of_unit(name)) {
+        // A rescue must not fail because the unit has the flag of a variable that the commands maintain.
+        if is_delivered && (scope == Scope::Address || !is_flag_of_unit(facts, name)) {
             text = with_setting(&text, name, wanted.variables.get(name).map_or("", String::as_str))?;
         }
     }

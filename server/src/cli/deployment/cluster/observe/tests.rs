@@ -5,13 +5,17 @@ use std::time::Duration;
 use super::differences::{BinaryState, Differences};
 use super::health::{self, Health, RunningKey, Work};
 use super::progress::{Failure, Progress};
+use super::revocations::Revocations;
 use super::undone::Comparison;
-use super::{ownership, start, target};
-use crate::cli::deployment::cluster::desired::{self, Layout, Member, Scope};
+use super::{ownership, recreation, start, target, validity};
+use crate::cli::deployment::cluster::desired::{self, Credentials, Layout, Member, Scope};
+use crate::cli::deployment::cluster::preflight;
 use crate::cli::deployment::cluster::remote::facts::{Facts, Listener};
 use crate::cli::deployment::cluster::world::{Condition, Data, Entry, Identity, Suffrage, View};
+use crate::cli::deployment::setup::certificate::{self, Certificate};
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::Directory;
+use crate::cli::deployment::setup::env_file;
 use crate::cli::deployment::setup::trust_log::Log;
 use crate::cli::deployment::setup::{certs, init};
 
@@ -547,4 +551,306 @@ fn a_taken_port_and_a_missing_file_are_found_before_a_start() {
     }
     member.files.remove("peer.crt");
     assert!(obstacle(&member, "").contains("/etc/kelson/peer.crt"));
+}
+
+/// Appends `text` to the file at `path` in the directory `root`.
+fn append(root: &tempfile::TempDir, path: &str, text: &str) {
+    let path = root.path().join(path);
+    std::fs::write(&path, std::fs::read_to_string(&path).unwrap_or_default() + text).unwrap();
+}
+
+/// Gives `ours` the log lines of `theirs`, as a git merge that keeps all of its own other files does.
+fn merge_logs(ours: &tempfile::TempDir, theirs: &tempfile::TempDir) {
+    let [own_log, their_log] = [ours, theirs].map(|root| read_member(root.path()).unwrap().log());
+    append(ours, "m1/trust.log", &their_log.without(&own_log).text());
+}
+
+fn lost_changes(root: &tempfile::TempDir) -> Vec<String> {
+    let contradictions = read_member(root.path()).unwrap().contradictions;
+    contradictions
+        .into_iter()
+        .map(|contradiction| contradiction.lost_change)
+        .collect()
+}
+
+#[test]
+fn a_change_that_a_merge_has_lost_is_found_and_regenerated() {
+    for (our_change, their_change, lost_change) in [
+        ("revoke one", "revoke other", "the revocation of other"),
+        (
+            "renew",
+            "renew --tls-san=lb.example.com",
+            "the server name lb.example.com",
+        ),
+    ] {
+        let ours = new_directory();
+        run_certs(ours.path(), "client one");
+        run_certs(ours.path(), "client other");
+        let theirs = copy_of(ours.path());
+        run_certs(ours.path(), our_change);
+        run_certs(theirs.path(), their_change);
+        assert_eq!([lost_changes(&ours), lost_changes(&theirs)].concat(), [""; 0]);
+        merge_logs(&ours, &theirs);
+        assert_eq!(lost_changes(&ours), [lost_change]);
+        let refusal = read_member(ours.path()).unwrap().contradictions[0].refusal("m1", "DIR");
+        assert!(refusal.contains("'kelson certs renew DIR'"), "{refusal}");
+        run_certs(ours.path(), "renew");
+        assert_eq!(lost_changes(&ours), [""; 0]);
+    }
+}
+
+#[test]
+fn only_the_lines_that_still_apply_to_a_member_can_be_contradicted() {
+    let in_days = |days| (certificate::now() + time::Duration::days(days)).unix_timestamp();
+    let renewal = |days| format!("renewed peer.crt until {}\n", in_days(days));
+    for (log, count) in [
+        ("revoked 0a of app\n".to_owned(), 1),
+        ("revoked 0a of app\nrotation to ca: removal\n".to_owned(), 0),
+        ("rotation to ca: removal\nrevoked 0a of app\n".to_owned(), 1),
+        // A new member inherits the lines of another member.
+        ("named lb\nmember m1 at https://10.0.0.1:2380 #1\n".to_owned(), 0),
+        (renewal(400), 1),
+        // The renewal was repeated after the workstation's clock was corrected.
+        (renewal(400) + &renewal(365), 0),
+    ] {
+        let scratch = new_directory();
+        append(&scratch, "m1/trust.log", &log);
+        assert_eq!(lost_changes(&scratch).len(), count, "{log}");
+    }
+}
+
+#[test]
+fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
+    let current = new_directory();
+    run_certs(current.path(), "client one");
+    run_certs(current.path(), "client other");
+    let (colleagues, before) = (
+        copy_of(current.path()),
+        running(&read_member(current.path()).unwrap()),
+    );
+    run_certs(current.path(), "revoke one");
+    run_certs(colleagues.path(), "revoke other");
+    let delivered_paths = |facts: &Facts| {
+        let target = target::of(&read_member(current.path()).unwrap(), facts, Scope::Nothing, &[]).unwrap();
+        let differences = Differences {
+            scope: Scope::Nothing,
+            ..differences(&target, facts)
+        };
+        assert_eq!(differences.restart_reasons(), [""; 0]);
+        differences.outdated()
+    };
+    assert_eq!(delivered_paths(&before), ["client-ca.crl", "trust.log"]);
+    let with_other_list = running(&read_member(colleagues.path()).unwrap());
+    assert_eq!(delivered_paths(&with_other_list), [""; 0]);
+    merge_logs(&current, &colleagues);
+    assert_eq!(delivered_paths(&with_other_list), [""; 0]);
+}
+
+#[test]
+fn a_member_accepts_a_revoked_client_until_it_reads_a_list_with_that_client() {
+    let scratch = new_directory();
+    run_certs(scratch.path(), "client app");
+    let older = read_member(scratch.path()).unwrap();
+    run_certs(scratch.path(), "revoke app");
+    let newer = read_member(scratch.path()).unwrap();
+    let accepts = |wanted: &Member, facts: &Facts| {
+        let revocations = Revocations {
+            in_directory: wanted.log().revocations(),
+            on_machines: newer.log().revocations(),
+        };
+        revocations.accepted_client(wanted, facts).is_some()
+    };
+    assert!(accepts(&newer, &running(&older)) && accepts(&older, &running(&older)));
+    let mut facts = running(&newer);
+    assert!(!accepts(&newer, &facts) && !accepts(&older, &facts));
+    facts.trust_log = Log::default();
+    assert!(!accepts(&newer, &facts));
+    facts.environment.as_mut().unwrap().remove("ETCD_CLIENT_CRL_FILE");
+    assert!(accepts(&newer, &facts));
+}
+
+#[test]
+fn a_reverted_setting_gives_the_flag_that_reverts_it_without_a_secret() {
+    let mut wanted = member();
+    let mut facts = running(&wanted);
+    let settings = facts.settings.as_mut().unwrap();
+    settings.insert("ETCD_LOG_LEVEL".to_owned(), "debug".to_owned());
+    set(&mut wanted, "ETCD_AUTO_COMPACTION_RETENTION", "2h");
+    set(&mut wanted, "AWS_SECRET_ACCESS_KEY", "secret");
+    facts.trust_log = Log::parse(
+        b"set ETCD_LOG_LEVEL #1\nset ETCD_AUTO_COMPACTION_RETENTION #2\nset AWS_SECRET_ACCESS_KEY #3\nset ETCD_NAME #4\n",
+    );
+    let comparison = Comparison {
+        wanted: &wanted,
+        facts: &facts,
+        members: &[&wanted],
+        serving_views: &[],
+        own_serial: None,
+    };
+    assert_eq!(
+        comparison.reverting_flags(Scope::Everything).join(" "),
+        "--set ETCD_LOG_LEVEL= --set ETCD_AUTO_COMPACTION_RETENTION=2h --set AWS_SECRET_ACCESS_KEY=VALUE"
+    );
+    assert_eq!(comparison.reverting_flags(Scope::Nothing), [""; 0]);
+}
+
+/// Returns a self-signed certificate that is valid for a year, beginning `days` from now.
+fn foreign_certificate(days: i64) -> Vec<u8> {
+    let mut params = rcgen::CertificateParams::default();
+    params.not_before = certificate::now() + time::Duration::days(days);
+    params.not_after = params.not_before + time::Duration::days(365);
+    params
+        .self_signed(&rcgen::KeyPair::generate().unwrap())
+        .unwrap()
+        .pem()
+        .into()
+}
+
+#[test]
+fn a_certificate_is_judged_by_the_clock_of_its_machine() {
+    let mut member = member();
+    member
+        .files
+        .insert("server.crt".to_owned(), foreign_certificate(-100));
+    let mut facts = running(&member);
+    let obstacle = |member: &Member, facts: &Facts| {
+        validity::obstacle_to_delivery(member, facts, "DIR").unwrap_or_default()
+    };
+    member
+        .files
+        .insert("server.crt".to_owned(), foreign_certificate(-1));
+    assert_eq!(obstacle(&member, &facts), "");
+    // The workstation's clock is still three days ahead.
+    facts.time = Some(certificate::now() - time::Duration::days(3));
+    let cause = obstacle(&member, &facts);
+    assert!(
+        cause.contains("server.crt is not valid before") && cause.contains("72 hours ahead"),
+        "{cause}"
+    );
+    // The clock was corrected after the renewal.
+    facts.time = None;
+    member
+        .files
+        .insert("server.crt".to_owned(), foreign_certificate(2));
+    assert!(obstacle(&member, &facts).contains("clock of the workstation"));
+    assert!(
+        start::obstacle(&member, &facts, "DIR")
+            .unwrap()
+            .contains("not valid before")
+    );
+    // The repair replaces a certificate that is not valid yet.
+    let broken = running(&member);
+    member
+        .files
+        .insert("server.crt".to_owned(), foreign_certificate(-1));
+    assert_eq!(obstacle(&member, &broken), "");
+}
+
+#[test]
+fn a_recreated_member_keeps_only_the_files_that_another_tool_has_renewed() {
+    let managed = member();
+    let mut pulled = managed.clone();
+    for file in ["server.crt", "peer.crt", "peer-ca.crt", "client-ca.crt"] {
+        pulled.files.insert(file.to_owned(), foreign_certificate(-100));
+    }
+    assert!(
+        !Certificate::first_in(&pulled.files["peer.crt"])
+            .unwrap()
+            .is_from_kelsons_ca()
+    );
+    let mut renewed = pulled.clone();
+    renewed
+        .files
+        .insert("server.crt".to_owned(), foreign_certificate(-1));
+    renewed.files.insert("client-ca.crl".to_owned(), b"newer".into());
+    let (old_facts, new_facts) = (running(&pulled), running(&renewed));
+    let kept = |wanted, facts, other| Vec::from_iter(recreation::kept_files(wanted, facts, &[facts, other]));
+    assert_eq!(
+        kept(&pulled, &new_facts, &new_facts),
+        ["client-ca.crl", "server.crt", "server.key"]
+    );
+    // The machine was down while the directory's files were deployed.
+    assert_eq!(kept(&renewed, &old_facts, &new_facts), [""; 0]);
+    assert_eq!(kept(&managed, &new_facts, &new_facts), [""; 0]);
+}
+
+#[test]
+fn a_recreated_member_gets_no_variable_that_its_unit_passes_as_a_flag() {
+    let wanted = member();
+    let mut facts = running(&wanted);
+    facts.unit.arguments = vec!["--initial-cluster-state=new".to_owned()];
+    let recreated = recreation::member(&wanted, &facts, &Default::default()).unwrap();
+    let names: Vec<_> = env_file::changed_names(&recreated.variables, &wanted.variables).collect();
+    assert_eq!(names, ["ETCD_INITIAL_CLUSTER_STATE"]);
+    // A setting that the operator has chosen must not be dropped in silence.
+    facts.unit.arguments = vec!["--data-dir=/srv/old".to_owned()];
+    facts
+        .flattened
+        .insert("ETCD_DATA_DIR".to_owned(), "/srv/old".to_owned());
+    assert!(recreation::member(&wanted, &facts, &Default::default()).is_err());
+}
+
+/// Returns the member of a new directory, with the further settings `text`.
+fn member_with(text: &str) -> Member {
+    let scratch = new_directory();
+    append(&scratch, "m1/kelson.env", text);
+    read_member(scratch.path()).unwrap()
+}
+
+#[test]
+fn the_advertised_name_is_verified_first_whichever_address_is_dialed() {
+    let member = member_with("ETCD_ADVERTISE_CLIENT_URLS=https://db1.example.com:2379\n");
+    assert_eq!(member.urls.http.as_str(), "https://10.0.0.1:2379");
+    assert_eq!(member.server_hosts, ["db1.example.com", "10.0.0.1"]);
+}
+
+#[test]
+fn a_member_with_the_default_peer_url_is_dialed_at_its_machine_and_gets_no_peer() {
+    let member = member_with(
+        "ETCD_LISTEN_PEER_URLS=https://localhost:2380\nETCD_INITIAL_ADVERTISE_PEER_URLS=https://localhost:2380\n\
+         ETCD_INITIAL_CLUSTER=m1=https://localhost:2380\nETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379\n",
+    );
+    assert_eq!(member.urls.http.as_str(), "https://10.0.0.1:2379");
+    assert_eq!(member.tunnel_targets.http.as_str(), "https://127.0.0.1:2379");
+    let refusal = |member: &Member, listed_url: &str, new_url: &str| {
+        let result = preflight::check_dialable(member, &[listed_url.to_owned()], new_url, "DIR");
+        result.err().map(|error| error.to_string()).unwrap_or_default()
+    };
+    let (local, outer) = ("https://localhost:2380", "https://10.0.0.2:2380");
+    assert!(refusal(&member, local, outer).contains("--set ETCD_LISTEN_PEER_URLS=https://10.0.0.1:2380"));
+    assert_eq!(refusal(&member, local, "https://127.0.0.2:2380"), "");
+    let corrected = member_with("");
+    assert!(refusal(&corrected, local, outer).contains("'kelson member update m1"));
+    assert_eq!(refusal(&corrected, "https://10.0.0.1:2380", outer), "");
+}
+
+#[test]
+fn a_missing_file_of_the_workstation_is_named() {
+    let scratch = new_directory();
+    let credentials = || {
+        let directory = Directory::open(scratch.path())?;
+        let layout = Layout::read(&directory, Layout::locations(&directory)?)?;
+        Credentials::read(&directory, &layout, None)
+    };
+    assert_eq!(credentials().unwrap().lockout, None);
+    std::fs::remove_file(scratch.path().join("root.key")).unwrap();
+    assert!(
+        credentials()
+            .unwrap()
+            .lockout
+            .unwrap()
+            .contains("root.key does not exist")
+    );
+    append(
+        &scratch,
+        "cluster.env",
+        "export ETCDCTL_CACERT=/none/company-ca.crt\n",
+    );
+    assert!(
+        credentials()
+            .err()
+            .unwrap()
+            .to_string()
+            .starts_with("/none/company-ca.crt does not exist")
+    );
 }

@@ -3,6 +3,8 @@
 //! A line of a machine's log that the directory lacks only shows that the directory is outdated. It stops a
 //! command only if that command would take the change back.
 
+use super::differences::may_show;
+use crate::base::escape::shell_word;
 use crate::base::key_text::bounded;
 use crate::cli::deployment::cluster::desired::{Member, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
@@ -43,6 +45,24 @@ impl Comparison<'_> {
         Some(format!(
             "it does not know all certificates of the client {client}, so that client is NOT revoked yet"
         ))
+    }
+
+    /// Returns a `--set` flag with the directory's value for each logged setting that a delivery of `scope`
+    /// would undo. A value that may be a secret is replaced by the word `VALUE`.
+    pub(super) fn reverting_flags(&self, scope: Scope) -> Vec<String> {
+        let missed = self.wanted.log().missed(&self.facts.trust_log);
+        let flag = |change| match change {
+            Change::Set { variable } if self.would_undo(change, scope) => {
+                let value = match self.wanted.variables.get(variable) {
+                    None => "",
+                    Some(value) if may_show(variable, value) => value,
+                    Some(_) => "VALUE",
+                };
+                Some(format!("--set {}", shell_word(&format!("{variable}={value}"))))
+            }
+            _ => None,
+        };
+        missed.changes().filter_map(flag).collect()
     }
 
     fn would_undo(&self, change: Change<'_>, scope: Scope) -> bool {

@@ -8,9 +8,9 @@ use http::Request;
 use kelson_proto::etcdserverpb as pb;
 use tonic::{Response, Status};
 
-use crate::api::client::{Access, Client, Dialer, cause};
+use crate::api::client::{Access, Client, Dialer, ServerHosts, cause};
 use crate::base::runtime::Runtime;
-use crate::cli::common::connection::CA_REMEDY;
+use crate::cli::deployment::cluster::desired::Credentials;
 use crate::cli::diagnosis::status::client::{NoReport, Reports, exchange, parse};
 use crate::config::urls::Url;
 use crate::frontend::http::wait::Wait;
@@ -32,6 +32,8 @@ pub(crate) enum Answer {
     },
     /// The member does not serve yet, and reports what it waits for.
     Waits(Box<Wait>),
+    /// The member is running, but TLS has failed or the member has denied the request, for this cause.
+    Rejected(String),
     /// The request has failed, for this cause.
     Failed(String),
 }
@@ -41,11 +43,14 @@ pub(crate) struct Api {
     reports: Reports,
     http: Dialer,
     grpc: Dialer,
+    /// See [`Credentials::missing_file`].
+    missing_file: Option<String>,
 }
 
 impl Api {
     /// Reads the certificates.
-    pub(crate) fn new(access: &Access) -> anyhow::Result<Self> {
+    pub(crate) fn new(credentials: &Credentials) -> anyhow::Result<Self> {
+        let access = &credentials.access;
         let with_timeout = |timeout| Access {
             timeout,
             ..access.clone()
@@ -54,7 +59,15 @@ impl Api {
             reports: Reports::new(&with_timeout(PROBE_TIMEOUT))?,
             http: Dialer::for_http(access).map_err(anyhow::Error::msg)?,
             grpc: Dialer::for_grpc(&with_timeout(CHANGE_TIMEOUT)).map_err(anyhow::Error::msg)?,
+            missing_file: credentials.missing_file.clone(),
         })
+    }
+
+    /// Sets the hosts for which the certificate at each URL must be valid.
+    pub(crate) fn set_server_hosts(&mut self, server_hosts: &ServerHosts) {
+        self.reports.set_server_hosts(server_hosts.clone());
+        self.http.set_server_hosts(server_hosts.clone());
+        self.grpc.set_server_hosts(server_hosts.clone());
     }
 
     /// Asks one member at all of `routes` at once. One route is the member's own URL, and any other is a
@@ -68,6 +81,7 @@ impl Api {
 
     async fn first_answer<'a>(&self, routes: &[&'a Url]) -> (Answer, Option<&'a Url>) {
         let mut causes = vec![String::new(); routes.len()];
+        let mut is_rejected = false;
         let mut attempts: FuturesUnordered<_> = routes
             .iter()
             .enumerate()
@@ -77,42 +91,49 @@ impl Api {
             let route = routes[index];
             match answer {
                 // The member knows a leader, and its read has yet to be tried.
-                Ok(Answer::Report {
+                Answer::Report {
                     report,
                     failed_read: None,
-                }) => {
+                } => {
                     let failed_read = self.why_read_fails(route).await;
                     return (Answer::Report { report, failed_read }, Some(route));
                 }
-                Ok(answer) => return (answer, Some(route)),
-                Err(error) => causes[index] = format!("{error:#}"),
+                Answer::Rejected(cause) => (causes[index], is_rejected) = (cause, true),
+                Answer::Failed(cause) => causes[index] = cause,
+                answer => return (answer, Some(route)),
             }
         }
         causes.dedup();
-        (Answer::Failed(causes.join(", and through ssh: ")), None)
+        let cause = causes.join(", and through ssh: ");
+        match is_rejected {
+            true => (Answer::Rejected(cause), None),
+            false => (Answer::Failed(cause), None),
+        }
     }
 
     /// Requests the status report. A member without a leader is not worth a read, so its read counts as
     /// failed.
-    async fn report(&self, url: &Url) -> anyhow::Result<Answer> {
+    async fn report(&self, url: &Url) -> Answer {
         let key_prefix = "";
-        match self.reports.of(url, key_prefix).await {
-            Ok(json) => {
-                let report = parse(&json)?;
-                let without_leader = report
+        match self.reports.of(url, key_prefix).await.map(|json| parse(&json)) {
+            Ok(Ok(report)) => Answer::Report {
+                failed_read: report
                     .leader_id()
                     .is_none()
-                    .then(|| "it knows no leader".to_owned());
-                Ok(Answer::Report {
-                    report: Box::new(report),
-                    failed_read: without_leader,
-                })
-            }
-            Err(NoReport::Waits(wait)) => Ok(Answer::Waits(wait)),
-            Err(NoReport::Failed(cause)) => {
-                let remedy = "run 'kelson cluster pull', or for a CA of your own replace client-ca.crt, root.crt and root.key in the directory";
-                Err(anyhow!(cause.replace(CA_REMEDY, remedy)))
-            }
+                    .then(|| "it knows no leader".to_owned()),
+                report: Box::new(report),
+            },
+            Ok(Err(error)) => Answer::Failed(format!("{error:#}")),
+            Err(NoReport::Waits(wait)) => Answer::Waits(wait),
+            Err(NoReport::UntrustedIssuer(cause)) => Answer::Rejected(format!(
+                "{cause} (run 'kelson cluster pull', or for a CA of your own replace client-ca.crt, or the file that \
+                 ETCDCTL_CACERT in cluster.env names)"
+            )),
+            Err(NoReport::Rejected(cause)) => Answer::Rejected(match &self.missing_file {
+                Some(file) => format!("it needs a client certificate, and {file} does not exist"),
+                None => cause,
+            }),
+            Err(NoReport::Failed(cause)) => Answer::Failed(cause),
         }
     }
 

@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use time::OffsetDateTime;
 
 use crate::cli::deployment::cluster::world::{Data, Identity};
+use crate::cli::deployment::setup::certificate;
 use crate::cli::deployment::setup::env_file::{self, Variables};
 use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
 use crate::cli::deployment::setup::trust_log::Log;
@@ -15,6 +17,8 @@ use crate::config::flags::go_value;
 /// The state of a machine's files and of its service. It has no `Debug`, because it holds keys.
 #[derive(Clone, Default)]
 pub(crate) struct Facts {
+    /// The time on the machine's clock.
+    pub time: Option<OffsetDateTime>,
     /// Whether the member has a process.
     pub is_running: bool,
     pub is_enabled: bool,
@@ -117,6 +121,11 @@ impl Listener {
 }
 
 impl Facts {
+    /// Returns the time with which the machine compares the dates of certificates.
+    pub(crate) fn now(&self) -> OffsetDateTime {
+        self.time.unwrap_or_else(certificate::now)
+    }
+
     /// Returns the value that the machine's sources give the variable `name`.
     pub(crate) fn setting(&self, name: &str) -> Option<&str> {
         let from_file = || self.settings.as_ref()?.get(name);
@@ -181,6 +190,8 @@ impl Facts {
             ))
         };
         Self {
+            time: text("time")
+                .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds.parse().ok()?).ok()),
             // A service that waits for its next attempt is `activating` too, and has no process.
             is_running: process.is_some() || state == "active",
             is_enabled: text("enablement").is_some_and(|word| word == "enabled"),
@@ -237,6 +248,12 @@ impl Facts {
             missing_address: text("missing_address"),
         }
     }
+}
+
+/// Returns the boot id of the machine on which this program runs, if its kernel reports one.
+pub(crate) fn own_boot_id() -> Option<String> {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(text.trim().to_owned())
 }
 
 /// Parses `/proc/PID/environ`.

@@ -263,7 +263,8 @@ impl Remote {
     /// Adds the drop-in and the needrestart exemption that a delivery would, for a member with the data
     /// directory `data_dir`.
     pub(crate) fn keep_removed_member_stopped(&mut self, data_dir: &str) -> anyhow::Result<()> {
-        self.read_at(data_dir, "inspect\ninstall_drop_in\nexempt_from_needrestart").map(drop)
+        self.read_at(data_dir, "inspect\ninstall_drop_in\nexempt_from_needrestart")
+            .map(drop)
     }
 
     /// Stops the member if it runs, and starts it. It does not wait until the member serves.
@@ -402,7 +403,10 @@ impl Remote {
         let [data_dir, wal_dir] = directories.map(shell_word);
         let has_instance = if has_instance { "yes" } else { "" };
         self.connection.start(
-            &format!("DATA_DIR={data_dir} WAL_DIR={wal_dir} HAS_INSTANCE={has_instance}\n{}\n{calls}", library()),
+            &format!(
+                "DATA_DIR={data_dir} WAL_DIR={wal_dir} HAS_INSTANCE={has_instance}\n{}\n{calls}",
+                library()
+            ),
             epilogue,
         )
     }
@@ -477,5 +481,85 @@ impl<F: FnMut(u64)> Read for ProgressReader<F> {
         self.bytes += count as u64;
         (self.report)(self.bytes);
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    /// Runs `calls` after the library, with `root` in place of the directories of a machine.
+    fn run_library(root: &Path, calls: &str) -> String {
+        let script = format!(
+            "DATA_DIR=. WAL_DIR= HAS_INSTANCE=\n{}\n\
+             UNITS=$PWD/units CONFIG=$PWD NEEDRESTART=$PWD/conf.d/kelson.conf\nmanage() {{ :; }}\n{calls}",
+            library()
+        );
+        let output = Command::new("sh")
+            .args(["-c", &script])
+            .current_dir(root)
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// `recover` reads this line from whichever release the host has, so these forms must stay readable.
+    #[test]
+    fn the_wal_dump_summary_of_every_release_gives_the_end_of_the_log() {
+        let position = |term, index| Some(LogPosition { term, index });
+        for (summary, expected) in [
+            (
+                "member 8e9e05c52164694d of cluster cdf818194e3a8c32: entries from 1, last T12-1530, committed T11-1528, vote 12 for 8e9e05c52164694d",
+                position(12, 1530),
+            ),
+            (
+                "member 1 of cluster 2: entries from 0, last none, committed none, vote none",
+                position(0, 0),
+            ),
+            ("member 1 of cluster 2: entries from 1, last 1530", None),
+        ] {
+            assert_eq!(log_end_in(summary), expected, "{summary}");
+        }
+    }
+
+    #[test]
+    fn the_script_blocks_etcd_with_the_drop_in_that_the_agent_writes() {
+        let scratch = tempfile::tempdir().unwrap();
+        let root = scratch.path().canonicalize().unwrap();
+        std::fs::write(root.join("etcd-unit"), "etcd3\n").unwrap();
+        assert_eq!(run_library(&root, "block_etcd; print_blocked_units"), "etcd3\n");
+        let path = root.join("units/etcd3.service.d").join(drop_ins::BLOCK_OF_ETCD);
+        assert_eq!(
+            std::fs::read_to_string(&path).unwrap(),
+            drop_ins::block_text(path.to_str().unwrap())
+        );
+    }
+
+    #[test]
+    fn only_a_host_with_needrestart_gets_the_exemption_and_an_edited_one_stays() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("conf.d/kelson.conf");
+        let after_install = || {
+            run_library(scratch.path(), "exempt_from_needrestart");
+            std::fs::read_to_string(&path).ok()
+        };
+        assert_eq!(after_install(), None);
+        std::fs::create_dir(scratch.path().join("conf.d")).unwrap();
+        assert_eq!(after_install().as_deref(), Some(NEEDRESTART_EXEMPTION));
+        std::fs::write(&path, "# edited\n").unwrap();
+        assert_eq!(after_install().as_deref(), Some("# edited\n"));
+    }
+
+    /// glibc falls back from `clone3`, which the filter of systemd 239 does not list, only after `ENOSYS`.
+    #[test]
+    fn the_unit_answers_an_unlisted_system_call_as_an_old_kernel_would() {
+        assert!(UNIT.lines().any(|line| line == "SystemCallErrorNumber=ENOSYS"));
     }
 }

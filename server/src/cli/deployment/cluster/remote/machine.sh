@@ -104,6 +104,7 @@ print_block() { # PATH
 # Prints a line `NAME VALUE` for each fact that holds. facts.rs describes them.
 print_facts() { # KEY_FILE 'ADDRESS...' FILE...
   command -v systemctl > /dev/null || fail "it has no systemctl, and 'kelson cluster' needs systemd"
+  echo "time $(date +%s)"
   print_service
   print_data
   encoded settings $CONFIG/kelson.env
@@ -255,6 +256,11 @@ begin_step() {
 
 # --- The agent of `adopt` and `leave`
 
+# Some file systems report no size, such as a tmpfs without a limit.
+has_room() { # DIRECTORY BYTES
+  [ "$(stat -f -c %b "$1")" -eq 0 ] || [ $(($(stat -f -c '%a * %S' "$1"))) -gt "$2" ]
+}
+
 # Stores the binary in a new directory that every user can enter, and prints that. The end of the session deletes it.
 receive_agent() { # BYTES SHA256, and the binary as standard input
   AGENT=
@@ -265,7 +271,7 @@ receive_agent() { # BYTES SHA256, and the binary as standard input
     : > "$AGENT/kelson"
     chmod 0755 "$AGENT" "$AGENT/kelson"
     # No file is executable on a mount with noexec. The shell's builtin asks the kernel, whereas some `test` programs read only the mode.
-    if [ -x "$AGENT/kelson" ] && [ $(($(stat -f -c '%a * %S' "$AGENT"))) -gt "$1" ]; then break; fi
+    if [ -x "$AGENT/kelson" ] && has_room "$AGENT" "$1"; then break; fi
     rm -r "$AGENT"
     AGENT=
   done

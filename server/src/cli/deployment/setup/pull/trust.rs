@@ -105,6 +105,7 @@ pub(super) fn plan_revocations(
     notes: &mut Vec<String>,
 ) -> anyhow::Result<()> {
     plan_list(directory, machines, members_before_pull, notes)?;
+    revocation::restore_logged(directory)?;
     let known = directory
         .read_if_present(clients::FILE)?
         .and_then(|contents| Issued::parse(&contents));

@@ -1,4 +1,4 @@
-//! Tests of a rotation's changes to the directory. `e2e/cluster/cluster.py` runs rotations on
+//! Tests of a rotation's changes to the directory. `e2e/cluster/test_operations.py` runs rotations on
 //! members.
 
 use std::path::Path;

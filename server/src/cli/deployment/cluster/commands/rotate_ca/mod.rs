@@ -82,6 +82,14 @@ fn plan_first_stage(
     is_forced: bool,
 ) -> Result<(Rotation, Vec<String>), CommandError> {
     evidence::check_directory(cluster)?;
+    // Once a rotation is planned, `kelson certs renew` is no longer available as the remedy.
+    if let Some(refusal) = cluster
+        .sites
+        .iter()
+        .find_map(|site| site.contradiction(&cluster.layout.quoted_path))
+    {
+        return Err(anyhow!("{refusal}. Nothing was changed").into());
+    }
     if unfinished_rotation.is_none() && !is_forced {
         Rotation::check_nothing_is_lost(directory)?;
     }

@@ -98,6 +98,7 @@ fn host(random: &mut StdRng, index: usize) -> Host {
         failure: random.random_bool(0.1).then(String::new),
         failure_with_change: random.random_bool(0.05).then(String::new),
         was_removed: random.random_bool(0.1),
+        changes_data_directory: random.random_bool(0.1),
         fallback: pick(random, &[Fallback::None, Fallback::Needed, Fallback::Superseded]),
         ..Host::default()
     }

@@ -170,7 +170,7 @@ fn any_command(random: &mut StdRng, operator: &Operator, next_version: u32) -> O
         .filter(|computer| computer.is_in_directory && computer.role == Voter)
         .count()
         > 1;
-    Some(match random.random_range(0..10) {
+    Some(match random.random_range(0..12) {
         0 | 1 => Command::Set(next_version),
         2 if is_present => Command::Replace(machine),
         3 if is_present && has_others => Command::Remove(machine),
@@ -179,12 +179,14 @@ fn any_command(random: &mut StdRng, operator: &Operator, next_version: u32) -> O
         6 => Command::Recover(Vec::new()),
         7 => Command::Reboot,
         8 => APPLY,
+        9 | 10 => Command::Revoke(next_version),
         _ => return None,
     })
 }
 
 /// [`Operator`] checks after each step that no acknowledged write is lost, that at most one cluster takes
-/// writes, and that no logged change is undone.
+/// writes, and that no logged change is undone. After each successful command, it checks that no member
+/// accepts a revoked client.
 #[test]
 fn after_any_commands_from_two_copies_the_last_message_leads_to_a_healthy_cluster() {
     for seed in 0..SEEDS {
@@ -233,18 +235,39 @@ fn an_older_copy_undoes_no_setting_until_it_has_pulled_or_sets_that_itself() {
     assert!(
         matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("'kelson cluster pull DIR'"))
     );
-    // A rescue needs no pull, because the machines keep their settings.
-    lose_disk(&mut operator.model, 1);
-    assert_eq!(operator.run(&Command::Replace(1)), FINISHED);
-    assert_eq!(operator.model.computers[1].running.unwrap().version, 2);
-    assert!(
-        matches!(operator.run(&Command::Add(3)), Ending::Refused(cause) if cause.contains("outdated copy"))
-    );
+    // A re-created member would get the old setting, so a rescue needs a pull first.
+    let mut rescuer = operator.clone();
+    lose_disk(&mut rescuer.model, 1);
+    for command in [Command::Replace(1), Command::Add(3), Command::Restore(Vec::new())] {
+        assert!(matches!(rescuer.run(&command), Ending::Refused(cause) if cause.contains("outdated copy")));
+    }
+    pull(&mut rescuer);
+    assert_eq!(rescuer.run(&Command::Replace(1)), FINISHED);
+    assert_eq!(rescuer.model.computers[1].running.unwrap().version, 2);
+    // A restart deploys no setting, so it needs no pull.
+    assert_eq!(operator.run(&Command::Reboot), FINISHED);
     assert_eq!(operator.run(&Command::Set(3)), FINISHED);
     other_copy.swap(&mut operator);
     pull(&mut operator);
     assert_converged(&mut operator);
     assert_eq!(operator.model.wanted.version, 3);
+}
+
+#[test]
+fn a_copy_that_lacks_a_revocation_reports_the_member_that_has_missed_it() {
+    let mut operator = running(&[Voter; 3]);
+    let mut other_copy = Copy::of(&operator);
+    strike(&mut operator.model, 2, Fault::Off);
+    operator.run(&Command::Revoke(1));
+    heal(&mut operator.model);
+    other_copy.swap(&mut operator);
+    let ending = format!("{:?}", operator.run(&Command::Reboot));
+    assert!(
+        ending.contains("m2 still accepts the revoked client app1"),
+        "{ending}"
+    );
+    follow_last_message(&mut operator);
+    assert_converged(&mut operator);
 }
 
 #[test]

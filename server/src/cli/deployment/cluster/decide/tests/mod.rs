@@ -17,8 +17,9 @@ use crate::cli::deployment::cluster::forecast::Forecast;
 use crate::cli::deployment::cluster::plan;
 use crate::cli::deployment::cluster::world::Role::{Replica, Voter, Witness};
 use crate::cli::deployment::cluster::world::{
-    Goal, Intent, Next, Reach, Restarts, Role, RunState, Step, THE_BINARY,
+    Goal, Intent, Next, Reach, Restarts, Role, RunState, Step, THE_BINARY, World,
 };
+use crate::cli::deployment::setup::trust_log::Change;
 
 const APPLY: Command = Command::Apply(Restarts::StoppedOrChanged);
 const FINISHED: Ending = Ending::Done(Vec::new());
@@ -484,18 +485,113 @@ fn members_that_have_learned_of_their_removal_are_not_started() {
 }
 
 #[test]
-fn only_apply_delivers_a_setting_that_was_edited_by_hand() {
-    for (mut operator, command) in tasks(&[Voter; 3])
-        .into_iter()
-        .filter(|(_, command)| *command != APPLY)
-    {
+fn a_setting_that_was_edited_by_hand_reaches_only_the_members_that_are_recreated() {
+    for (mut operator, command) in tasks(&[Voter; 3]) {
+        let recreated: &[usize] = match command {
+            Command::Apply(_) => continue,
+            Command::Replace(_) => &[1],
+            Command::Recover(_) => &[0, 1],
+            Command::Restore(_) => &[0, 1, 2],
+            _ => &[],
+        };
         operator.model.wanted.version = 2;
         assert_eq!(operator.run(&command), FINISHED);
-        assert!(
-            operator.model.computers[..3]
-                .iter()
-                .all(|computer| computer.installed.unwrap().version == 1),
+        let has_edit = |index: &usize| operator.model.computers[*index].installed.unwrap().version == 2;
+        assert_eq!(
+            (0..3).filter(has_edit).collect::<Vec<_>>(),
+            recreated,
             "{command:?}"
+        );
+    }
+}
+
+#[test]
+fn a_machine_with_old_data_gets_the_settings_only_after_that_data_is_set_aside() {
+    let mut operator = running(&[Voter; 3]);
+    operator.model.computers[1].running = None;
+    operator.model.wanted.version = 2;
+    assert_eq!(operator.run(&Command::Replace(1)), FINISHED);
+    assert_eq!(
+        operator.steps[1..],
+        [
+            Step::SetAside(1),
+            Step::Deliver(1),
+            Step::AddMember(1),
+            Step::Start(1)
+        ]
+    );
+    assert_eq!(operator.planned, operator.steps);
+}
+
+/// [`Operator`] checks the members after each successful command.
+#[test]
+fn every_command_locks_out_a_client_that_was_revoked_while_a_machine_was_off() {
+    for (mut operator, command) in tasks(&[Voter; 3]) {
+        let revocation = Change::Revoked {
+            serial: "01",
+            client: "app",
+        };
+        operator.model.trust_log.record(revocation).unwrap();
+        operator.model.computers[0].trust_log = operator.model.trust_log.clone();
+        assert_eq!(operator.run(&command), FINISHED, "{command:?}");
+        assert_eq!(
+            operator.model.computers[2].trust_log.revocations().len(),
+            1,
+            "{command:?}"
+        );
+    }
+}
+
+#[test]
+fn a_rolling_restart_ends_at_the_first_member_that_does_not_come_back() {
+    let with_replicas: &[Role] = &[Voter, Replica, Replica, Voter, Voter];
+    for (roles, fault) in [&[Voter; 5], with_replicas]
+        .into_iter()
+        .flat_map(|roles| [Fault::Corrupt, Fault::Off, Fault::Frozen].map(|fault| (roles, fault)))
+    {
+        let mut operator = Operator::new(roles);
+        operator.run(&APPLY);
+        for machine in (0..roles.len()).filter(|index| roles[*index] == Replica) {
+            operator.run(&Command::Add(machine));
+        }
+        // The fault strikes the first member as soon as it has been restarted.
+        operator.model.computers[1].is_enabled = false;
+        let ending = operator.run_with(&Command::Reboot, |model| {
+            if model.computers[1].is_enabled {
+                strike(model, 1, fault);
+                model.computers[1].running.take_if(|_| fault == Fault::Corrupt);
+            }
+            true
+        });
+        assert!(
+            matches!(&ending, Ending::Refused(cause) if cause.contains("m1 was healthy") && cause.contains("m2, m3, m4, m0")),
+            "{fault:?}: {ending:?}"
+        );
+        assert_eq!(operator.steps, [Step::Reboot(1)], "{fault:?}");
+    }
+    // The harmless case: a member that was down before does not stop the others' restarts.
+    let mut operator = running(&[Voter; 5]);
+    strike(&mut operator.model, 4, Fault::Corrupt);
+    operator.tick();
+    assert!(matches!(operator.run(&Command::Reboot), Ending::Done(leftovers) if leftovers.len() == 1));
+    assert_eq!(operator.steps.len(), 5);
+}
+
+#[test]
+fn a_tls_error_is_never_a_reason_to_recover_or_to_replace() {
+    let mut model = running(&[Voter; 3]).model;
+    (0..3).for_each(|machine| strike(&mut model, machine, Fault::Mute));
+    (0..4).for_each(|_| model.tick());
+    let run_state = RunState::default();
+    for intent in [Intent::Keep, Intent::Replace] {
+        let mut world = model.observe(&[(0, Intent::Keep), (1, Intent::Keep), (2, intent)], &run_state);
+        let advice = |world: &World| format!("{:?}", decide(world, &Goal::default(), &run_state));
+        assert!(advice(&world).contains("kelson cluster recover"));
+        world.rejecting_members = ["m0", "m1", "m2"].map(str::to_owned).into();
+        let advice = advice(&world);
+        assert!(
+            advice.contains("server certificate") && !advice.contains("kelson cluster re"),
+            "{advice}"
         );
     }
 }

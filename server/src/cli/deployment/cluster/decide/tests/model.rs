@@ -88,6 +88,8 @@ pub(super) struct Model {
     pub trust_log: Log,
     /// The machines to which the present command delivers the settings, although they have some.
     pub recipients: Vec<usize>,
+    /// The machines that become recipients once they have no data, because their members are re-created.
+    pub recreated: Vec<usize>,
     pub next_id: u32,
 }
 
@@ -123,6 +125,7 @@ impl Model {
             },
             trust_log: Log::default(),
             recipients: (0..=roles.len()).collect(),
+            recreated: Vec::new(),
             next_id: 0,
         }
     }
@@ -293,6 +296,39 @@ impl Model {
         }
     }
 
+    /// Makes a recipient of each machine whose member is re-created, and has no data any more.
+    pub(super) fn begin_recreations(&mut self) {
+        let is_empty =
+            |index: &usize| self.computers[*index].disk.is_none() && self.computers[*index].running.is_none();
+        let (empty, others): (Vec<_>, Vec<_>) = self.recreated.iter().copied().partition(is_empty);
+        self.recipients.extend(empty);
+        self.recreated = others;
+    }
+
+    /// Returns the revocations that the directory or a machine with `intents` records.
+    fn known_revocations(&self, intents: &[(usize, Intent)]) -> Log {
+        let mut revocations = self.trust_log.revocations();
+        for (index, intent) in intents {
+            if self.responds(*index) && *intent != Intent::Leave {
+                revocations.merge(&self.computers[*index].trust_log.revocations());
+            }
+        }
+        revocations
+    }
+
+    /// Checks that no member of a command with `intents` accepts a revoked client. A member accepts each
+    /// client whose revocation its own machine lacks.
+    pub(super) fn assert_no_revoked_client_is_accepted(&self, intents: &[(usize, Intent)]) {
+        let revocations = self.known_revocations(intents);
+        for (index, _) in intents.iter().filter(|(_, intent)| intent.is_managed()) {
+            let accepted = revocations.without(&self.computers[*index].trust_log);
+            assert!(
+                accepted.is_empty() || !self.serves(*index),
+                "m{index} accepts a revoked client: {accepted:?}"
+            );
+        }
+    }
+
     /// Returns the settings that the present command gives `machine`.
     pub(super) fn target(&self, machine: usize) -> Settings {
         match self.computers[machine].installed {
@@ -310,7 +346,12 @@ impl Model {
         let computer = &self.computers[machine];
         let gets_everything = self.recipients.contains(&machine) || computer.installed.is_none();
         let lines = self.trust_log.without(&computer.trust_log);
-        lines.only(|change| gets_everything || matches!(change, Change::Member { .. }))
+        let gets_revocations = self.trust_log.extends_revocations_of(&computer.trust_log);
+        lines.only(|change| match change {
+            Change::Member { .. } => true,
+            Change::Revoked { .. } => gets_everything || gets_revocations,
+            _ => gets_everything,
+        })
     }
 
     pub(super) fn responds(&self, machine: usize) -> bool {
@@ -323,8 +364,11 @@ impl Model {
             .iter()
             .filter(|(index, intent)| self.responds(*index) && *intent != Intent::Leave);
         let delivers_settings = asked.clone().any(|(index, intent)| {
+            let is_recreated = self.recreated.contains(index) && !self.serves(*index);
             intent.is_managed()
-                && (self.recipients.contains(index) || self.computers[*index].installed.is_none())
+                && (is_recreated
+                    || self.recipients.contains(index)
+                    || self.computers[*index].installed.is_none())
         });
         asked
             .map(|(index, _)| &self.computers[*index])
@@ -339,6 +383,7 @@ impl Model {
                         intents.iter().any(stays) != peer_url.is_some()
                             && computer.trust_log.last_place_of(name) == Some(peer_url)
                     }
+                    Change::Revoked { .. } => delivers_settings,
                     _ => {
                         delivers_settings
                             && computer
@@ -352,12 +397,15 @@ impl Model {
 
     /// Returns what a run sees. `intents` pairs each of its machines with an index into [`Self::computers`].
     pub(super) fn observe(&self, intents: &[(usize, Intent)], run_state: &RunState) -> World {
+        let revocations = self.known_revocations(intents);
         let machine = |(position, &(index, intent)): (usize, &(usize, Intent))| {
             let mut host = self.host(index, run_state.started.contains(&position));
             host.failure_with_change = run_state
                 .rolled_back
                 .contains(&position)
                 .then(|| "has failed".to_owned());
+            host.accepted_revoked_client =
+                revocations.client_not_revoked_in(&self.computers[index].trust_log);
             let is_sighted = self.computers[index].fault == Fault::NoLogin && host.is_serving();
             Machine {
                 name: format!("m{index}"),
@@ -432,6 +480,11 @@ impl Model {
             needs_upload: !computer.has_binary,
             outdated: (computer.installed != Some(self.target(machine))
                 || !self.undelivered_lines(machine).is_empty())
+            .then(|| "settings".to_owned())
+            .into_iter()
+            .collect(),
+            outdated_after_recreation: (self.recreated.contains(&machine)
+                && computer.installed != Some(self.wanted))
             .then(|| "settings".to_owned())
             .into_iter()
             .collect(),

@@ -17,6 +17,8 @@ pub(super) enum Command {
     Apply(Restarts),
     /// `apply --set`, which gives the settings this version.
     Set(u32),
+    /// `certs revoke` for the client with this number, and then `apply`.
+    Revoke(u32),
     /// `restart` for one member.
     Restart(usize),
     /// `restart --reboot`.
@@ -102,9 +104,13 @@ impl Operator {
             if !between(&mut self.model) {
                 return Ending::Interrupted;
             }
+            self.model.begin_recreations();
             let world = self.observe(&intents, &run_state);
             match decide(&world, &goal, &run_state) {
                 Next::Done(leftovers) => {
+                    if leftovers.is_empty() {
+                        self.model.assert_no_revoked_client_is_accepted(&intents);
+                    }
                     self.record
                         .take_if(|_| world.hosts().any(|host| host.is_serving()));
                     return Ending::Done(leftovers);
@@ -165,11 +171,26 @@ impl Operator {
         let model = &mut self.model;
         let all = 0..model.computers.len();
         model.recipients = match *command {
-            Command::Apply(_) | Command::Set(_) => all.clone().collect(),
+            Command::Apply(_) | Command::Set(_) | Command::Revoke(_) | Command::Restore(_) => {
+                all.clone().collect()
+            }
             Command::Add(named) if model.computers[named].running.is_none() => vec![named],
             _ => Vec::new(),
         };
+        model.recreated = match *command {
+            Command::Add(named) | Command::Replace(named) => vec![named],
+            Command::Recover(_) => all.clone().collect(),
+            _ => Vec::new(),
+        };
+        model.begin_recreations();
         match *command {
+            Command::Revoke(number) => {
+                let (serial, client) = (&format!("{number:02x}"), &format!("app{number}"));
+                model
+                    .trust_log
+                    .record(Change::Revoked { serial, client })
+                    .unwrap();
+            }
             Command::Set(version) => {
                 model.wanted.version = version;
                 model

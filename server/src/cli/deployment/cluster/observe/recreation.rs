@@ -1,0 +1,99 @@
+//! What a machine gets when `replace`, `recover` or `restore` re-creates its member. No I/O.
+//!
+//! A re-created member gets everything from the cluster directory, as a member on an empty machine does. The
+//! machine's own files may be old: it can have missed a revocation or a renewal while it was down.
+//!
+//! The machine keeps its own settings for as long as it has its old data, because only those settings say
+//! where that data is, and because `recover` may choose that member as its survivor.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::target::is_flag_of_unit;
+use super::validity::installed_certificate;
+use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::remote::facts::Facts;
+use crate::cli::deployment::setup::certificate::Certificate;
+use crate::cli::deployment::setup::digest::sha256_hex;
+use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
+use crate::cli::deployment::setup::environment::with_setting;
+use crate::cli::deployment::setup::settings::delivered_path;
+
+/// Whether a run re-creates the member of a machine that has that member's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Recreation {
+    No,
+    /// The member is re-created unless it is healthy, or becomes the survivor of `recover`.
+    Possible,
+    /// The member is re-created once its data is set aside.
+    Certain,
+    /// The machine is to have the directory's files from now on.
+    Begun,
+}
+
+/// Returns the re-created member `wanted`, on a machine that keeps its own `kept_files`.
+pub(super) fn member(
+    wanted: &Member,
+    facts: &Facts,
+    kept_files: &BTreeSet<String>,
+) -> anyhow::Result<Member> {
+    let mut files = wanted.files.clone();
+    files.retain(|path, _| !kept_files.contains(path));
+    for (name, value) in &wanted.variables {
+        // A rescue must not fail because the unit has the flag of a variable that the commands maintain.
+        let is_dispensable = name.starts_with("ETCD_INITIAL_CLUSTER") || facts.setting(name) == Some(value);
+        if is_dispensable && is_flag_of_unit(facts, name) {
+            let text = with_setting(&String::from_utf8_lossy(&files[MEMBER_SETTINGS]), name, "")?;
+            files.insert(MEMBER_SETTINGS.to_owned(), text.into());
+        }
+    }
+    wanted.with_files(&files, &facts.unit)
+}
+
+/// Returns the paths below `/etc/kelson` of the TLS files that a machine keeps when its member is re-created.
+/// `all_facts` are those of all machines.
+///
+/// If Kelson does not issue a cluster's certificates, another tool may renew them on the machines. No log
+/// shows that, and the directory's copies are then as old as the last `pull`.
+pub(super) fn kept_files(wanted: &Member, facts: &Facts, all_facts: &[&Facts]) -> BTreeSet<String> {
+    let name_of = |path: &String| delivered_path(Path::new(path));
+    let mut kept_files = BTreeSet::new();
+    let mut has_new_certificate = false;
+    for (path, key) in &wanted.key_pairs {
+        let own = wanted.file_at(path).and_then(Certificate::first_in);
+        let Some((own, installed)) = own.zip(installed_certificate(facts, path)) else {
+            continue;
+        };
+        if !own.is_from_kelsons_ca()
+            && installed.start() > own.start()
+            && facts.needed_files.contains_key(key)
+        {
+            kept_files.extend([path, key].into_iter().filter_map(name_of));
+        } else {
+            has_new_certificate |= own != installed;
+        }
+    }
+    let bundles = wanted.trust_files.iter().filter_map(|path| wanted.file_at(path));
+    let is_managed_by_kelson = bundles.flat_map(Certificate::all_in).any(|ca| ca.is_kelsons_ca())
+        || !wanted.log().revocations().is_empty();
+    // A new certificate in the directory may need the directory's bundles.
+    if is_managed_by_kelson || has_new_certificate {
+        return kept_files;
+    }
+    // If some machine has the directory's version of a bundle or a list, this machine has missed it.
+    let is_on_no_machine = |file: &String| {
+        let digest = wanted.files.get(file).map(|contents| sha256_hex(contents));
+        facts.digests.contains_key(file)
+            && all_facts
+                .iter()
+                .all(|other| other.digests.get(file) != digest.as_ref())
+    };
+    kept_files.extend(
+        wanted
+            .trust_files
+            .iter()
+            .filter_map(name_of)
+            .filter(is_on_no_machine),
+    );
+    kept_files
+}
