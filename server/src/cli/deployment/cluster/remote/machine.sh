@@ -13,6 +13,7 @@ FORMER=$CONFIG/.former
 # Names the process that has started before a change which its environment does not show.
 STALE=$CONFIG/.stale
 INCOMING=$CONFIG/.incoming
+# shellcheck disable=SC2153  # UNITS comes from drop_ins.rs
 DROP_IN=$UNITS/kelson.service.d/removed.conf
 # The Debian package installs the same file.
 NEEDRESTART=/etc/needrestart/conf.d/kelson.conf
