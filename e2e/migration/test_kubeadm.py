@@ -25,6 +25,10 @@ BROKEN_IMAGE = f"{REGISTRY}/broken/etcd:3.7.1-0"
 SIZES = pytest.mark.parametrize("size", [1, 3])
 
 
+def announced_seconds(plan, rolls_back):
+    return int(re.search(r"outage to about (\d+) s" if rolls_back else r"wait for about (\d+) s", plan)[1])
+
+
 class Migration:
     """A control plane whose workstation has no credentials for the store."""
 
@@ -33,6 +37,8 @@ class Migration:
         self.workstation, self.nodes = self.plane.workstation, self.plane.nodes
         self.adopt = f"kelson cluster adopt prod {' '.join(node.address for node in self.nodes)} --image {KELSON_IMAGE} --yes"
         self.manifests = self.read_manifests()
+        # The measured and the announced seconds of each outage.
+        self.outages = []
 
     def read_manifests(self):
         return [node.run(f"cd {MANIFESTS}; stat -c '%n %a' *; cat *") for node in self.nodes]
@@ -64,15 +70,21 @@ class Migration:
         assert writer.lost() == set()
 
     def switch(self, writer, command, image, *, rolls_back=False):
-        """Runs `command`, which must end on `image` within the outage that its plan announces."""
+        """Runs `command`, which must end on `image`, and notes its outage."""
         since = time.monotonic()
         output = self.fails(command, "has not taken over") if rolls_back else self.run(command)
         self.serves(writer, image)
-        announced = int(re.search(r"outage to about (\d+) s" if rolls_back else r"wait for about (\d+) s", output)[1])
-        outage = writer.longest_gap(since)
-        print(f"OUTAGE: {outage:.1f} s of the announced {announced} s")
-        assert outage <= announced
+        self.note_outage(writer.longest_gap(since), announced_seconds(output, rolls_back))
         return output
+
+    def note_outage(self, measured, announced):
+        print(f"OUTAGE: {measured:.1f} s of the announced {announced} s")
+        self.outages.append((measured, announced))
+
+    def check_round_trip(self):
+        """The outages are checked last, so that a slow machine does not hide a fault in a later step."""
+        assert self.read_manifests() == self.manifests
+        assert all(measured <= announced for measured, announced in self.outages), self.outages
 
     def interrupt(self, command, line, sent=signal.SIGKILL):
         """Sends a signal to `command` once it has printed `line`. Returns the rest of its output."""
@@ -134,7 +146,7 @@ def test_kubeadms_static_pods_move_and_return(lab, size):
         migration.edit_store(first, with_flag("--compact-near-quota=true"))
         migration.serves(writer, KELSON_IMAGE)
         expect("loses --compact-near-quota", migration.switch(writer, LEAVE, ETCD_IMAGE))
-    assert migration.read_manifests() == migration.manifests
+    migration.check_round_trip()
 
 
 @SIZES
@@ -147,7 +159,7 @@ def test_a_broken_image_is_rolled_back_within_the_announced_outage(lab, size):
         migration.switch(writer, migration.adopt, KELSON_IMAGE)
         migration.switch(writer, f"{LEAVE} --image {BROKEN_IMAGE}", KELSON_IMAGE, rolls_back=True)
         migration.switch(writer, LEAVE, ETCD_IMAGE)
-    assert migration.read_manifests() == migration.manifests
+    migration.check_round_trip()
 
 
 @SIZES
@@ -160,14 +172,14 @@ def test_an_interrupted_command_is_continued(lab, size, step_of_adopt, step_of_l
     migration = Migration(lab, size)
     with migration.plane.writer() as writer:
         for command, step, image in ((migration.adopt, step_of_adopt, KELSON_IMAGE), (LEAVE, step_of_leave, ETCD_IMAGE)):
-            announced = int(re.search(r"wait for about (\d+) s", migration.run(f"{command} --dry-run"))[1])
+            plan = migration.run(f"{command} --dry-run")
             migration.interrupt(command, step)
             since = time.monotonic()
-            migration.run(command)
+            # If the interrupted run has switched only some nodes, this one first rolls those back.
+            rolls_back = "==> Go back" in migration.run(command)
             migration.serves(writer, image)
-            print(f"OUTAGE: {writer.longest_gap(since):.1f} s of the announced {announced} s")
-            assert writer.longest_gap(since) <= announced
-    assert migration.read_manifests() == migration.manifests
+            migration.note_outage(writer.longest_gap(since), announced_seconds(plan, rolls_back))
+    migration.check_round_trip()
 
 
 def test_every_exit_restores_kube_apiserver_or_says_how(lab):

@@ -71,6 +71,20 @@ def test_leave_reads_the_settings_behind_a_shell(lab):
     layout.serves("etcd")
 
 
+def test_leave_is_not_refused_for_settings_that_etcd_does_not_use(lab):
+    layout = Script(lab, 1)
+    (host,) = layout.members
+    layout.run(layout.adopt)
+    host.run(f"mkdir /etc/etcd/conf.d; cp {SETTINGS} /etc/etcd/conf.d/all.conf; cp {SETTINGS} /etc/etcd/hidden")
+    wildcard = f"EnvironmentFile=\nEnvironmentFile=/etc/etcd/conf.d/*.conf\nExecStart=\nExecStart={Rhel.command}\n"
+    write_unit(host, "etcd.service.d/other.conf", f"[Service]\n{wildcard}")
+    assert "Not checked" not in layout.run(f"{LEAVE} --dry-run")
+    write_unit(host, "etcd.service.d/other.conf", "")
+    host.run(f"echo ETCD_DATA_DIR=/var/lib/etcd/overridden >> {SETTINGS}")
+    expect("Unless the wrapper of etcd.service overrides", layout.run(LEAVE))
+    layout.serves("etcd")
+
+
 @pytest.mark.parametrize("members", [1, 3])
 def test_leave_returns_to_kelson_from_an_empty_or_a_full_etcd(lab, members):
     layout = Script(lab, members)
@@ -101,6 +115,11 @@ def test_the_run_after_an_interruption_rejects_an_empty_etcd(lab):
     # The agent may or may not have received its request, so this starts etcd in the same way.
     host.run("flock /etc/kelson rm -f /etc/systemd/system/etcd.service.d/kelson.conf; systemctl stop etcd")
     host.run("rm -rf /var/lib/etcd/other; systemctl start etcd")
+    # With keys of its own, this etcd could be one that the operator has restored from a snapshot.
+    layout.run("kelson put other value")
+    host.run("systemctl restart etcd")
+    layout.fails(LEAVE, "etcd runs on /var/lib/etcd/other and has keys there")
+    host.run("systemctl stop etcd; rm -r /var/lib/etcd/other; systemctl start etcd")
     layout.fails(LEAVE, "etcd has started on /var/lib/etcd/other")
     layout.serves("kelson")
 

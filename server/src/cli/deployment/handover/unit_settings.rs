@@ -3,10 +3,11 @@
 //! A unit can start etcd in three ways:
 //!
 //! * Directly. All settings are known.
-//! * Through a shell command that only sets variables, as RHEL's and Fedora's packages do with
-//!   `bash -c "GOMAXPROCS=$(nproc) /usr/bin/etcd"`. All settings are known here too.
+//! * Through a wrapper that is simple enough to read, such as `nice etcd`, a script with one command, or the
+//!   `bash -c "GOMAXPROCS=$(nproc) /usr/bin/etcd"` of RHEL's and Fedora's packages. All settings are known
+//!   here too.
 //! * Through any other wrapper. The unit's variables and environment files are known, but the wrapper can add
-//!   settings, so a missing one does not mean etcd's default.
+//!   settings and override those, so they are only hints.
 
 use std::fs;
 use std::path::Path;
@@ -19,6 +20,12 @@ use crate::cli::deployment::setup::settings::{self, Files, Sources};
 use crate::config::flags::releases::Release;
 
 const SHELLS: [&str; 3] = ["sh", "bash", "dash"];
+
+/// Programs that run the rest of their command line with an unchanged environment.
+const LAUNCHERS: [&str; 5] = ["chrt", "ionice", "nice", "numactl", "taskset"];
+
+/// The size above which a wrapper is not read. A script with one command is much smaller.
+const SCRIPT_BYTES_MAX: u64 = 16 << 10;
 
 /// What a unit shows of etcd's settings.
 pub(super) struct UnitSettings {
@@ -34,37 +41,95 @@ struct EtcdCommand {
     assignments: Variables,
 }
 
-fn is_etcd(program: &str) -> bool {
-    paths::name_of(Path::new(program)) == "etcd"
+fn is_one_of(names: &[&str], program: &str) -> bool {
+    names.contains(&paths::name_of(Path::new(program)))
+}
+
+/// Whether a shell would run a further command, or redirect one, because of `word`.
+fn has_operator(word: &str) -> bool {
+    word.contains([';', '&', '|', '<', '>'])
+}
+
+fn is_literal(word: &str) -> bool {
+    !word.contains(['$', '`']) && !has_operator(word)
+}
+
+/// Whether a line of a script changes none of etcd's settings.
+fn is_irrelevant(line: &str) -> bool {
+    let words = shlex::split(line).unwrap_or_else(|| vec![line.to_owned()]);
+    let sets_other_variable = |word: &String| {
+        word.split_once('=')
+            .is_some_and(|(name, _)| env_file::is_name(name) && !name.starts_with("ETCD_"))
+    };
+    let is_harmless = match words.split_first() {
+        Some((first, _)) if ["ulimit", "umask"].contains(&&**first) => true,
+        Some((first, rest)) if first == "set" => rest.iter().all(|word| word != "--"),
+        Some((first, rest)) if first == "export" => rest.iter().all(sets_other_variable),
+        _ => words.iter().all(sets_other_variable),
+    };
+    is_harmless && !words.iter().any(|word| has_operator(word))
 }
 
 impl EtcdCommand {
     /// Reads a unit's `program` and its `arguments`, in which systemd's variables are expanded already.
     fn parse(program: &str, arguments: Vec<String>) -> Option<Self> {
-        if is_etcd(program) {
+        if is_one_of(&["etcd"], program) {
             return Some(Self {
                 program: program.to_owned(),
                 flags: arguments,
                 assignments: Variables::new(),
             });
         }
-        let (option, script) = arguments.split_first()?;
-        if !SHELLS.contains(&paths::name_of(Path::new(program))) || option != "-c" {
-            return None;
+        if is_one_of(&LAUNCHERS, program) || is_one_of(&["env"], program) {
+            return Self::of_words([vec![program.to_owned()], arguments].concat());
         }
-        // `systemctl show` has joined the words of the command line with spaces.
-        let mut words = shlex::split(&script.join(" "))?.into_iter();
-        let is_literal = |word: &str| !word.contains(['$', '`', ';', '&', '|', '<', '>']);
+        if is_one_of(&SHELLS, program) {
+            let (_, script) = arguments.split_first().filter(|(option, _)| *option == "-c")?;
+            // `systemctl show` has joined the words of the command line with spaces.
+            return Self::of_words(shlex::split(&script.join(" "))?);
+        }
+        fs::metadata(program)
+            .ok()
+            .filter(|file| file.len() <= SCRIPT_BYTES_MAX)?;
+        Self::of_script(&fs::read_to_string(program).ok()?, &arguments)
+    }
+
+    /// Reads a shell script that gets `arguments`, if it has only one command that matters.
+    fn of_script(text: &str, arguments: &[String]) -> Option<Self> {
+        let text = text.replace("\\\n", " ");
+        let mut interpreter = text.lines().next()?.strip_prefix("#!")?.split_whitespace();
+        let commands: Vec<_> = text.lines().filter(|line| !is_irrelevant(line)).collect();
+        let ([command], true) = (&commands[..], interpreter.any(|word| is_one_of(&SHELLS, word))) else {
+            return None;
+        };
+        let expand = |word: String| {
+            if word == "$@" {
+                arguments.to_vec()
+            } else {
+                vec![word]
+            }
+        };
+        Self::of_words(shlex::split(command)?.into_iter().flat_map(expand).collect())
+    }
+
+    /// Reads the words of one shell command, if that runs etcd with literal settings.
+    fn of_words(words: Vec<String>) -> Option<Self> {
+        let mut words = words.into_iter();
         let mut assignments = Variables::new();
+        let mut is_after_launcher = false;
         let program = loop {
-            let word = words.next()?;
+            let word = words.next().filter(|word| !has_operator(word))?;
             match word.split_once('=').filter(|(name, _)| env_file::is_name(name)) {
                 Some((name, _)) if !name.starts_with("ETCD_") => {}
                 Some((name, value)) if is_literal(value) => {
                     drop(assignments.insert(name.to_owned(), value.to_owned()))
                 }
-                None if word == "exec" => {}
-                None if is_etcd(&word) => break word,
+                None if is_one_of(&["etcd"], &word) => break word,
+                None if is_one_of(&["exec", "env"], &word) => is_after_launcher = false,
+                None if is_one_of(&LAUNCHERS, &word) => is_after_launcher = true,
+                // This is an option of the launcher, or its value.
+                None if is_after_launcher
+                    && word.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => {}
                 _ => return None,
             }
         };
@@ -99,8 +164,12 @@ fn variables_of(unit: &Unit) -> Variables {
     let mut variables: Variables = pairs
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
-    for path in unit.property("EnvironmentFiles").split_whitespace() {
-        if let (true, Ok(text)) = (path.starts_with('/'), fs::read_to_string(path)) {
+    let files = unit.property("EnvironmentFiles");
+    for pattern in files.split_whitespace().filter(|word| word.starts_with('/')) {
+        // systemd expands wildcards in these paths as a shell does.
+        let matches =
+            system::run("/bin/sh", &["-c", r#"printf '%s\n' $1"#, "sh", pattern]).unwrap_or_default();
+        for text in matches.lines().filter_map(|path| fs::read_to_string(path).ok()) {
             variables.extend(env_file::parse_leniently(&text));
         }
     }
@@ -157,6 +226,30 @@ mod tests {
     }
 
     #[test]
+    fn a_launcher_or_a_script_with_one_command_hides_no_setting() {
+        assert_eq!(
+            parse("/usr/bin/ionice -c 2 -n0 /usr/bin/etcd --name=a")
+                .unwrap()
+                .flags,
+            ["--name=a"]
+        );
+        let of_script =
+            |lines: &str| EtcdCommand::of_script(&format!("#!/bin/sh\n{lines}\n"), &["--name=a".to_owned()]);
+        let command = of_script(
+            "# It's simple.\nset -eu\n\nexport GOMAXPROCS=$(nproc)\nexec etcd \\\n --pre-vote \"$@\"",
+        );
+        assert_eq!(command.unwrap().flags, ["--pre-vote", "--name=a"]);
+        for lines in [
+            ". /etc/more\nexec etcd",
+            "export ETCD_NAME=b\nexec etcd",
+            "A=/a\nexec etcd --data-dir $A",
+            "cd /srv\nexec etcd",
+        ] {
+            assert!(of_script(lines).is_none(), "{lines}");
+        }
+    }
+
+    #[test]
     fn any_other_wrapper_may_add_settings() {
         for line in [
             "/usr/local/bin/start-etcd",
@@ -164,6 +257,9 @@ mod tests {
             "/bin/sh -c . /etc/more; exec etcd",
             "/bin/sh -c ETCD_NAME=$(hostname) etcd",
             "/bin/sh -c etcd $(cat /etc/flags)",
+            "/bin/sh -c CONF=/etc/etcd.yml; exec etcd --config-file",
+            "/usr/bin/env -i etcd",
+            "/usr/bin/nice /opt/wrapper etcd",
         ] {
             assert!(parse(line).is_none(), "{line}");
         }

@@ -65,7 +65,7 @@ impl Outage {
         }
         if self.has_static_pods {
             lines.push(format!(
-                "If the new image fails, the rollback extends the outage to about {} s.",
+                "A rollback, for example from a broken image, extends the outage to about {} s.",
                 2 * seconds
             ));
         }

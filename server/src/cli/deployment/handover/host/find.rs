@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
+use kelson_storage::disk::read_only::ReadOnlyDisk;
+use kelson_storage::etcd::Database;
 use kelson_storage::etcd::wal::Follower;
 
 use super::{Host, Runner};
@@ -93,6 +95,24 @@ fn unused_conversion(running: &Directories) -> Option<Directories> {
     is_unused.then_some(Directories { data_dir, wal_dir })
 }
 
+/// Fails if the etcd with `running` directories holds keys. Only the operator knows whether those or the
+/// `converted` data count, because that etcd may have been restored from a snapshot and used for weeks.
+fn check_is_empty(running: &Directories, converted: &Directories) -> anyhow::Result<()> {
+    let database = Database::open(&ReadOnlyDisk::new(), &running.data_dir.join("member/snap/db"));
+    if database
+        .and_then(|database| database.newest())
+        .is_ok_and(|(revision, _)| revision <= 1)
+    {
+        return Ok(());
+    }
+    let [running, converted] = [running, converted].map(|directories| directories.data_dir.display());
+    bail!(
+        "etcd runs on {running} and has keys there, but {converted} holds data that was converted for etcd and never used. If the \
+         running etcd has the right data, move {converted}/member elsewhere. Otherwise stop etcd now, because it accepts writes into \
+         the wrong data, and correct its settings. Then run the command again"
+    )
+}
+
 fn are_same(one: &Directories, other: &Directories) -> bool {
     let is_one =
         |one: &Path, other: &Path| paths::resolve(one) == paths::resolve(other) || is_same(one, other);
@@ -161,10 +181,13 @@ impl Host {
                 data_dir: settings.data_dir(),
                 wal_dir: settings.separate_wal_dir(),
             });
-        let expected_directories = options
-            .etcd_directories
-            .clone()
-            .or_else(|| unused_conversion(running_directories.as_ref()?));
+        let mut expected_directories = options.etcd_directories.clone();
+        if let (None, Some(running)) = (&expected_directories, &running_directories)
+            && let Some(converted) = unused_conversion(running)
+        {
+            check_is_empty(running, &converted)?;
+            expected_directories = Some(converted);
+        }
         let foreign_directories = running_directories.filter(|running| {
             expected_directories
                 .as_ref()

@@ -91,7 +91,9 @@ impl Pod {
         }
         let mut settings = self.manifest.without_kelsons_flags().settings();
         if let Some(release) = Release::of_image(image) {
-            let remedy = format!("Edit {MANIFEST}, or pass another release of etcd with --image.");
+            let remedy = format!(
+                "Pass a release of etcd that accepts this with --image. Or edit {MANIFEST}, on one node at a time, because the kubelet then takes about a minute to restart the member."
+            );
             return check_settings(&settings, release, &remedy, findings);
         }
         // Whatever its release is, the image accepts what it ran with before the migration.

@@ -125,10 +125,9 @@ impl Service {
         let is_known = |name: &str| unit_settings.is_complete || unit_settings.known.setting(name).is_some();
         let etcd_settings = &unit_settings.known;
         let kelson_settings = Invocation::of_environment_file();
-        if !is_known("data-dir") {
-            self.check_origin(findings);
-        } else if !self.is_etcd_dir(&etcd_settings.data_dir()) {
-            findings.problem(format!(
+        let mut differences = Findings::default();
+        if is_known("data-dir") && !self.is_etcd_dir(&etcd_settings.data_dir()) {
+            differences.problem(format!(
                 "etcd would look for its data in {}, but that belongs in {}. Correct etcd's settings, or else {ORIGIN_FILE}.",
                 etcd_settings.data_dir().display(),
                 self.etcd_dir.display()
@@ -137,7 +136,7 @@ impl Service {
         if is_known("wal-dir")
             && etcd_settings.separate_wal_dir().as_deref().map(paths::resolve) != self.wal_dir
         {
-            findings.problem(
+            differences.problem(
                 "etcd's settings have another WAL directory than Kelson's. Correct etcd's settings.",
             );
         }
@@ -152,13 +151,24 @@ impl Service {
                 urls.map(describe).collect::<BTreeSet<_>>()
             };
             if is_known(setting) && comparable_urls(etcd_settings) != comparable_urls(&kelson_settings) {
-                findings.problem(format!(
+                differences.problem(format!(
                     "etcd's --{setting} are not this member's. Give etcd the value {}.",
                     kelson_settings.setting(setting).unwrap_or_default()
                 ));
             }
         }
+        if unit_settings.is_complete {
+            findings.problems.append(&mut differences.problems);
+        } else {
+            // A refusal could be false, and nothing would override it. The verification after the start
+            // decides.
+            let hedge =
+                |text| format!("Unless the wrapper of {name}.service overrides the unit's variables: {text}");
+            findings.warnings.extend(differences.problems.iter().map(hedge));
+            self.check_origin(findings);
+        }
         if system::read_line(FILES_FILE).is_none()
+            && unit_settings.is_complete
             && let Some(account) = self.etcd.account()
         {
             let files = ["cert-file", "key-file", "trusted-ca-file"]

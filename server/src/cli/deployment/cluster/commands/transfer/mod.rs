@@ -31,7 +31,7 @@ use crate::cli::deployment::setup::{directory_operand, syntax_error};
 
 #[rustfmt::skip]
 const MACHINES: &[Flag] = &[
-    Flag::value("ssh-user", "", "The user as whom ssh logs in; by default the directory's, or root."),
+    Flag::value("ssh-user", "", "The user as whom ssh logs in; by default the directory's, or root, or the one in ssh's configuration."),
     Flag::value("unit", "", "etcd's systemd unit, for machines that have several."),
     BINARY.help("The kelson for the machines, of the same release; by default this one."),
 ];
