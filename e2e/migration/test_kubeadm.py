@@ -185,7 +185,7 @@ def test_an_interrupted_command_is_continued(lab, size, step_of_adopt, step_of_l
 def test_every_exit_restores_kube_apiserver_or_says_how(lab):
     migration = Migration(lab, 1)
     (node,) = migration.nodes
-    advice = f"mv {PARKED_API_SERVER} {API_SERVER}"
+    advice = f"mv -n {PARKED_API_SERVER} {API_SERVER}"
     with migration.plane.writer() as writer:
         migration.run(migration.adopt)
         # This is what a power cut between the two manifests leaves.

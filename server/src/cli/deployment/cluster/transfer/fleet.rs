@@ -59,8 +59,8 @@ pub(crate) struct Site {
 /// Returns how to restore kube-apiserver on the hosts `names`.
 pub(super) fn api_server_advice(names: &str) -> String {
     format!(
-        "kube-apiserver may still be stopped on {names}. Running the command again restores it. To do that by hand, run this there: \
-         mv {PARKED_API_SERVER_MANIFEST} {API_SERVER_MANIFEST}"
+        "kube-apiserver may still be stopped on {names}. Running the command again restores it. To restore only kube-apiserver, which cannot \
+         work until its store runs, run this there: mv -n {PARKED_API_SERVER_MANIFEST} {API_SERVER_MANIFEST}"
     )
 }
 
