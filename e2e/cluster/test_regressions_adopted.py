@@ -5,16 +5,14 @@ import pytest
 from e2e.cluster.test_regressions import suggested_command
 from e2e.lab.hosts import Host
 from e2e.lab.site import expect
-from e2e.migration.layouts import NEW_CERTIFICATE, PKI, Kubespray
+from e2e.migration.layouts import CERTIFICATE_SECONDS, Kubespray
 
 
 class HostNames(Kubespray):
     """The members listen on addresses, but their certificates name only the hosts that they advertise."""
 
     def issue(self, name: str, address: str = "127.0.0.1") -> None:
-        extensions = ["basicConstraints=CA:FALSE", "extendedKeyUsage=serverAuth,clientAuth", f"subjectAltName=DNS:{name}.example.com"]
-        options = " ".join(f"-addext {extension}" for extension in extensions)
-        self.run(f"env -C {PKI} {NEW_CERTIFICATE} -subj /CN={name} -CA ca.crt -CAkey ca.key -keyout {name}.key -out {name}.crt {options}")
+        self.authority.issue(name, [f"{name}.example.com"], CERTIFICATE_SECONDS)
 
     def url(self, host: Host, port: int) -> str:
         return f"https://{host.name}.example.com:{port}"
