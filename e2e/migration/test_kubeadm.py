@@ -198,8 +198,8 @@ def test_every_exit_restores_kube_apiserver_or_says_how(lab):
         expect("until you run: kelson cluster leave prod", output)
         expect(advice, output)
         node.run("mv /var/lib/etcd/member/snap/db /srv/db")
-        migration.fails(LEAVE, "")
-        node.run(f"test -e {API_SERVER}; mv /srv/db /var/lib/etcd/member/snap/db")
+        migration.fails(LEAVE, advice)
+        node.run("mv /srv/db /var/lib/etcd/member/snap/db")
         migration.run(LEAVE)
         migration.serves(writer, ETCD_IMAGE)
 
