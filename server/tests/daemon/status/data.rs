@@ -208,7 +208,8 @@ async fn every_member_sees_the_role_version_and_lag_of_the_others_even_without_a
         put(&channel, b"k", Vec::new()).await;
     }
     let degraded = report_when(ports[0], "one member down", |it| {
-        column(&it["problems"], "text") == json!(["Member m2 is unreachable."])
+        column(&it["problems"], "kind") == json!(["unreachable", "quorum_at_risk"])
+            && it["problems"][0]["text"] == "Member m2 is unreachable."
     })
     .await;
     assert!(
