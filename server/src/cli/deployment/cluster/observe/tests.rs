@@ -700,7 +700,7 @@ fn foreign_certificate(days: i64) -> Vec<u8> {
     params.not_before = certificate::now() + time::Duration::days(days);
     params.not_after = params.not_before + time::Duration::days(365);
     params
-        .self_signed(&rcgen::KeyPair::generate().unwrap())
+        .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
         .unwrap()
         .pem()
         .into()
