@@ -72,7 +72,7 @@ class Site:
         return [host.member_pid() for host in self.hosts if host.is_on]
 
     def interrupt(self, command: str, line: str) -> None:
-        """Kills `command` once it has printed `line`."""
+        """Kills `command` once it has printed a line that matches the basic regular expression `line`."""
         self.run(f"rm -f ~/pipe; mkfifo ~/pipe; {command} > ~/pipe & grep -q '{line}' ~/pipe; kill -KILL $!; wait $! || true")
 
     def put(self, key: str) -> None:

@@ -280,7 +280,8 @@ def test_interrupted_commands_are_continued(lab):
     """Each is killed at each step, and the machines lose their power. Either command then continues."""
     layout = Kubespray(lab, election_timeout=1000, heartbeat_interval=100)
     with layout.application():
-        for step in ("==> Install", "==> Check", "==> Stop etcd", "Waiting for"):
+        # After the switch, `adopt` prints that it waits only if a member is not healthy yet.
+        for step in ("==> Install", "==> Check", "==> Stop etcd", r"Waiting for\|==> Compare"):
             layout.interrupt(layout.adopt, step)
             layout.reboot()
             layout.run(layout.adopt)
