@@ -52,6 +52,9 @@ def test_relax_affinity(release):
     eventually("one running pod", lambda: sum(pod.is_running for pod in release.members()) == 1, interval=0.5)
     release.upgrade("antiAffinity=preferred,shrinkTimeout=40s")
     release.restart_all_pods()
+    # The scheduler of Kubernetes 1.34 forgets the new pods that it has refused because of the old pod's rule, so the manual says to repeat this.
+    release.wait_for_pods(3)
+    release.restart_all_pods()
     release.start_client().check("relaxed the anti-affinity on one node", 3)
 
 

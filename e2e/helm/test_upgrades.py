@@ -12,8 +12,8 @@ from e2e.lab.waiting import eventually
 
 pytestmark = pytest.mark.long
 
-# A member does not start with this flag.
-TYPO = "'extraArgs={--quota-backend-bytes=8Gi}'"
+# A member does not start with this flag, because the unit is unknown.
+TYPO = "'extraArgs={--quota-backend-bytes=8gigs}'"
 
 
 def export_released_chart(directory):
@@ -92,6 +92,7 @@ def test_roll_back_a_typo(release, namespace, client):
     old, others = release.uids("kelson-2"), release.uids("kelson-0", "kelson-1")
     release.upgrade(TYPO)
     namespace.wait_until_gone(old)
+    eventually("the refusal of the flag", lambda: any("invalid value" in log for log in namespace.logs("kelson-2")), interval=0.5)
     release.run("helm rollback kelson")
     client.check("rolled back a flag that stopped the last pod", 3)
     assert release.uids("kelson-0", "kelson-1") == others
