@@ -29,7 +29,7 @@ use self::common::arguments::{first_operand, without_password};
 use self::common::command::{Command, Takes};
 use self::common::output::{CommandError, print, say};
 use self::common::{completion, hint};
-use self::deployment::{cluster, handover, setup, shrink};
+use self::deployment::{cluster, host_migration, setup, shrink};
 use self::diagnosis::{doctor, status};
 use self::migration::{check_adoption, leave, shadow};
 use crate::base::key_text::printable;
@@ -148,8 +148,8 @@ pub fn main() -> ExitCode {
     let words = match first.and_then(|path| path.rsplit('/').next()) {
         Some("etcd" | "kelson") => &words[1..],
         Some("etcdctl" | "etcdutl") => return execute_etcd_tool(&words[0]),
-        Some(handover::script::COMMAND) => return handover::script::main(&words[1..]),
-        Some(handover::protocol::AGENT_COMMAND) => return handover::agent::main(),
+        Some(host_migration::script::COMMAND) => return host_migration::script::main(&words[1..]),
+        Some(host_migration::protocol::AGENT_COMMAND) => return host_migration::agent::main(),
         _ => &words[..],
     };
     let is_command = names_a_command(words);

@@ -3,6 +3,6 @@
 
 pub(super) mod cluster;
 mod drop_ins;
-pub(super) mod handover;
+pub(super) mod host_migration;
 pub(super) mod setup;
 pub(super) mod shrink;

@@ -25,7 +25,7 @@
 //! | module | job |
 //! |---|---|
 //! | `commands` | the command lines, and each command's change to the directory |
-//! | `transfer` | the loop and the rules of `adopt` and `leave`, which are their own |
+//! | `migration` | the loop and the rules of `adopt` and `leave`, which are their own |
 //! | `run` | the question, the locks and the loop |
 //! | `preflight`, `notices`, `ending` | the checks before the first step, the plan's warnings, and the end of a run |
 //! | `act`, `reboot` | carries out one step |
@@ -42,6 +42,7 @@ mod decide;
 mod desired;
 mod ending;
 mod forecast;
+mod migration;
 mod notices;
 mod observe;
 mod plan;
@@ -49,7 +50,6 @@ mod preflight;
 mod reboot;
 mod remote;
 mod run;
-mod transfer;
 mod world;
 
 pub(crate) use self::commands::GROUP;

@@ -3,6 +3,7 @@
 
 mod apply;
 mod members;
+mod migration;
 mod pull;
 mod recover;
 mod restart;
@@ -10,7 +11,6 @@ mod restore;
 mod rotate_ca;
 mod rotate_key;
 mod shared;
-mod transfer;
 
 use crate::cli::common::command::{Command, Takes};
 
@@ -33,8 +33,8 @@ pub(crate) const GROUP: Command = Command {
         rotate_ca::COMMAND,
         restore::COMMAND,
         recover::COMMAND,
-        transfer::adopt::COMMAND,
-        transfer::leave::COMMAND,
+        migration::adopt::COMMAND,
+        migration::leave::COMMAND,
         apply::START,
         apply::PUSH,
     ]),

@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow};
 use serde::{Deserialize, Serialize};
 
 use crate::cli::deployment::cluster::world::{Host, Identity, Intent, Machine, World};
-use crate::cli::deployment::handover::protocol::Server;
+use crate::cli::deployment::host_migration::protocol::Server;
 use crate::cli::deployment::setup::environment::{INITIAL_CLUSTER, listed_peers};
 use crate::cli::migration::check_adoption::Hash;
 use crate::config::ids;

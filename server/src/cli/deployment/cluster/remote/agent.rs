@@ -15,7 +15,7 @@ use super::machine::{Remote, call};
 use super::session::Session;
 use crate::base::escape::shell_word;
 use crate::cli::deployment::cluster::desired::binary::Binary;
-use crate::cli::deployment::handover::protocol::{AGENT_COMMAND, Call, DATA, Options, REPLY, Request};
+use crate::cli::deployment::host_migration::protocol::{AGENT_COMMAND, Call, DATA, Options, REPLY, Request};
 
 /// Time limit of the copy's arrival after its last byte was sent, and of an observation. Other requests have
 /// none, because their time grows with the data.

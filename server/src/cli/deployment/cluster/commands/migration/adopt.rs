@@ -1,0 +1,402 @@
+//! `kelson cluster adopt`: moves a running etcd cluster to Kelson, and writes its directory.
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use anyhow::bail;
+
+use super::{CERTIFICATES, Invocation, MACHINES, is_stacked, kubeadm_advice, open, parse_image};
+use crate::base::version::UNOPTIMIZED_BUILD;
+use crate::cli::common::arguments::Arguments;
+use crate::cli::common::command::{Command, Takes};
+use crate::cli::common::flag::Flag;
+use crate::cli::common::output::CommandError;
+use crate::cli::deployment::cluster::commands::shared::{CONSENT, LOGIN};
+use crate::cli::deployment::cluster::desired::Layout;
+use crate::cli::deployment::cluster::migration::checks::{self, Report};
+use crate::cli::deployment::cluster::migration::decide::Step;
+use crate::cli::deployment::cluster::migration::fleet::Fleet;
+use crate::cli::deployment::cluster::migration::outage::Outage;
+use crate::cli::deployment::cluster::migration::run::{Beginning, Ending, Transfer};
+use crate::cli::deployment::cluster::plan;
+use crate::cli::deployment::cluster::run::tell;
+use crate::cli::deployment::host_migration::environment_file;
+use crate::cli::deployment::host_migration::protocol::{Findings, Manager, Preparation, Server, State};
+use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
+use crate::cli::deployment::setup::names::Member;
+use crate::cli::deployment::setup::pull::{self, Installation, Listing};
+use crate::cli::deployment::setup::secrets::{CLUSTER_ID_FILE, new_token};
+use crate::cli::deployment::setup::settings::{ETCD_UNIT_FILE, ETCD_USER_FILE, Unit};
+use crate::cli::deployment::setup::trust_log;
+use crate::import::shadow_dir::BESIDE_MEMBER;
+
+#[rustfmt::skip]
+pub(crate) const COMMAND: Command = Command {
+    name: "cluster adopt",
+    synopsis: "DIR ADDRESS... [flags]",
+    summary: "Move a running etcd cluster to Kelson, and write its directory.",
+    about: "Check the machines of all members, save a snapshot, and replace etcd by Kelson on all at once. Clients wait for some \
+            seconds. If Kelson does not come to serve, the cluster goes back to etcd.\n\
+            etcd must run under systemd, or as kubeadm's static pod. Kelson keeps its user, its files and its paths. DIR is a new \
+            directory. The credentials must be root's.",
+    takes: Takes::Between(1, usize::MAX, "a directory"),
+    flags: &[&[
+        Flag::value("image", "", "Kelson's image, for static pods."),
+        Flag::switch("in-place", "false", "Keep etcd's user and paths also under Debian's package, whose purge deletes them."),
+    ], MACHINES, &CERTIFICATES, &LOGIN, CONSENT],
+    run,
+};
+
+const MIB: u64 = 1 << 20;
+/// The size of etcd's database above which shadows convert it beforehand.
+const SHADOW_THRESHOLD_BYTES: u64 = 100 * MIB;
+/// The free space that a member needs besides the copies of its data.
+const SPARE_BYTES: u64 = 256 * MIB;
+
+fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+    let mut invocation = Invocation::read(arguments, Server::Kelson)?;
+    let image = arguments.typed("image", parse_image)?;
+    let follows_members = false;
+    let (mut fleet, machines_mark) = invocation.connect(follows_members)?;
+    if !fleet
+        .world()
+        .is_ready_to_move(invocation.unfinished_transfer().is_some())
+    {
+        match resume(&invocation, fleet, image.as_deref())? {
+            Some(returned) => fleet = returned,
+            None => return Ok(()),
+        }
+        invocation.record = None;
+    }
+    begin(&invocation, fleet, machines_mark, image)
+}
+
+/// Continues an interrupted move or way back. Returns the machines if that has led back to etcd, so that the
+/// move can begin again.
+fn resume(
+    invocation: &Invocation,
+    mut fleet: Fleet,
+    image: Option<&str>,
+) -> Result<Option<Fleet>, CommandError> {
+    let world = fleet.world();
+    let has_record = invocation.unfinished_transfer().is_some();
+    let has_majority = world.is_majority(&world.matching(|_| true));
+    let serving = world.serving(Server::Kelson);
+    // A member that serves has a quorum, so the machines that are out of reach are not lost.
+    let has_unseen_quorum = !has_majority && !serving.is_empty();
+    let is_complete = !has_record && (world.other_than(&serving).is_empty() || has_unseen_quorum);
+    let mut lines = checks::states(&fleet);
+    if is_complete {
+        lines.push("The cluster runs Kelson already.".to_owned());
+        lines.push("If you mean another etcd on these machines, name its unit with --unit.".to_owned());
+        lines.extend(directory_advice(invocation, &fleet));
+        return lines.iter().try_for_each(|line| tell(line)).map(|()| None);
+    }
+    // Such a run could only fail, and its record would then keep `recover` from working.
+    if !has_record && !has_majority {
+        let mut findings = Findings::default();
+        for machine in &world.machines {
+            if let Err(cause) = &machine.state {
+                findings.problem(format!("{}: {cause}.", machine.name));
+            }
+        }
+        findings.problem("A move needs a majority of the machines. If they are lost, see docs/migration.md#a-machine-is-lost.");
+        return invocation.agree(&lines, &findings).map(|_| None);
+    }
+    lines.extend(plan::numbered(&[
+        "Start Kelson where an earlier run has left it stopped, and wait until it serves.".to_owned(),
+        "If it cannot serve, go back to etcd first.".to_owned(),
+    ]));
+    if !invocation.agree(&lines, &Findings::default())? {
+        return Ok(None);
+    }
+    fleet.lock()?;
+    let mut transfer = invocation.transfer(fleet, Server::Kelson, invocation.unfinished_transfer());
+    match transfer.carry_out()? {
+        Ending::Serves(others) if others.is_empty() && transfer.memory.goal == Server::Etcd => {
+            tell("etcd serves again, so the move begins again.")?;
+            tell("")?;
+            Ok(Some(transfer.fleet))
+        }
+        ending => finish(invocation, &transfer, ending, image).map(|()| None),
+    }
+}
+
+/// Checks a cluster that etcd is in charge of, and moves it. `machines_mark` is its `cluster.id`.
+fn begin(
+    invocation: &Invocation,
+    mut fleet: Fleet,
+    machines_mark: Option<Vec<u8>>,
+    image: Option<String>,
+) -> Result<(), CommandError> {
+    if invocation.has_directory
+        && invocation.unfinished_transfer().is_none()
+        && (machines_mark.is_none() || invocation.cluster_mark.is_none())
+    {
+        let cause = format!(
+            "{} is the directory of another cluster. Choose a new one. Nothing was changed",
+            invocation.quoted_root
+        );
+        return Err(CommandError::Failed(cause));
+    }
+    let mut report = checks::of_move(&mut fleet);
+    match (fleet.has_static_pods(), &image) {
+        (true, None) => report.findings.problem(
+            "Static pods need Kelson's image. Pass it with --image; see docs/kubernetes.md#kubeadm.",
+        ),
+        (false, Some(_)) => report
+            .findings
+            .problem("--image is only for static pods, and systemd runs these members."),
+        (true, Some(image)) if !image.contains("/etcd:") => report
+            .findings
+            .warnings
+            .push("kubeadm can keep only an image that is named REPOSITORY/etcd:TAG.".to_owned()),
+        _ => {}
+    }
+    let mark = match machines_mark.or(invocation.cluster_mark.clone()) {
+        Some(mark) => String::from_utf8_lossy(&mark).into_owned(),
+        None => format!("{}\n", new_token()?),
+    };
+    let preparation = Preparation {
+        cluster_mark: mark,
+        image: image.clone(),
+        has_shadow: has_shadows(&fleet, &mut report),
+    };
+    let mut directory = open(&invocation.root)?;
+    if report.findings.problems.is_empty()
+        && let Err(cause) = plan_directory(&mut directory, invocation, &mut fleet, &report, &preparation)
+    {
+        report
+            .findings
+            .problem(format!("The directory cannot describe this cluster: {cause:#}."));
+    }
+    let snapshot = snapshot_path(invocation);
+    let mut lines = checks::states(&fleet);
+    if report.findings.problems.is_empty() {
+        lines.extend(describe(invocation, &fleet, &mut report, &preparation, &snapshot));
+    }
+    if !invocation.agree(&lines, &report.findings)? {
+        return Ok(());
+    }
+    fleet.lock()?;
+    let no_record = None;
+    let mut transfer = invocation.transfer(fleet, Server::Kelson, no_record);
+    transfer.beginning = Some(Beginning {
+        directory: Some(directory),
+        snapshot,
+        preparation,
+        settings: report
+            .surveys
+            .into_iter()
+            .map(|(index, survey)| (index, survey.settings))
+            .collect(),
+    });
+    let ending = transfer.carry_out()?;
+    finish(invocation, &transfer, ending, image.as_deref())
+}
+
+/// Whether the data is large enough for shadows, and every machine has the space for one.
+fn has_shadows(fleet: &Fleet, report: &mut Report) -> bool {
+    let bytes = fleet.database_bytes();
+    let has_space = report.surveys.values().all(|survey| {
+        survey
+            .free_bytes
+            .is_none_or(|free_bytes| free_bytes >= 2 * bytes + SPARE_BYTES)
+    });
+    if bytes > SHADOW_THRESHOLD_BYTES && !has_space {
+        let text = "With free space of twice the database's size on every machine, the data would be converted while etcd serves.";
+        report.findings.notes.push(text.to_owned());
+    }
+    bytes > SHADOW_THRESHOLD_BYTES && has_space
+}
+
+/// Plans the directory that `kelson cluster pull` would write after the move.
+fn plan_directory(
+    directory: &mut Directory,
+    invocation: &Invocation,
+    fleet: &mut Fleet,
+    report: &Report,
+    preparation: &Preparation,
+) -> anyhow::Result<()> {
+    let has_static_pods = fleet.has_static_pods();
+    let mut installations = Vec::new();
+    let mut listing = Listing {
+        is_current: true,
+        ..Listing::default()
+    };
+    for (index, survey) in &report.surveys {
+        let site = &mut fleet.sites[*index];
+        let mut settings = survey.settings.clone();
+        if let (true, Some(data_dir)) = (
+            preparation.has_shadow && !has_static_pods,
+            survey.settings.get("ETCD_DATA_DIR"),
+        ) {
+            settings.insert(
+                "ETCD_SHADOW_DIR".to_owned(),
+                format!("{data_dir}/{BESIDE_MEMBER}"),
+            );
+        }
+        // An earlier time under Kelson may have left a log.
+        let mut files = site.agent()?.remote.own_files(&[trust_log::FILE.to_owned()])?;
+        files.insert(MEMBER_SETTINGS.to_owned(), environment_file(&settings).into());
+        files.insert(
+            CLUSTER_ID_FILE.to_owned(),
+            preparation.cluster_mark.clone().into(),
+        );
+        if let Ok(State {
+            manager: Manager::Unit(unit),
+            ..
+        }) = &site.state
+        {
+            files.insert(ETCD_UNIT_FILE.to_owned(), format!("{unit}\n").into());
+            files.insert(ETCD_USER_FILE.to_owned(), survey.user_drop_in.clone().into());
+        }
+        let cluster_id = site
+            .state
+            .as_ref()
+            .ok()
+            .and_then(|state| state.data)
+            .map(|data| format!("{:x}", data.cluster_id));
+        let installation = Installation::new(site.address.clone(), cluster_id, files, &Unit::default());
+        // The name becomes that of a subdirectory.
+        Member::parse(&format!("{}=localhost", installation.name()))?;
+        if listing
+            .members
+            .iter()
+            .any(|(name, _)| name == installation.name())
+        {
+            bail!("two members have the name {}", installation.name());
+        }
+        listing
+            .members
+            .extend([(installation.name().to_owned(), installation.peer_url())]);
+        installations.push(installation);
+    }
+    let own_login = &invocation.access.options.login;
+    let login = pull::Login {
+        ssh_user: Some(invocation.access.ssh_user.clone()),
+        bundle: own_login.bundle.clone(),
+        key_pair: own_login.key_pair.clone(),
+        user: own_login.password.as_ref().map(|(name, _)| name.clone()),
+    };
+    pull::plan(directory, &installations, Some(&listing), &login)?;
+    // Only `leave` uses the directory of static pods, and reads no settings from it.
+    if !has_static_pods {
+        Layout::read(directory, Layout::locations(directory)?)?;
+    }
+    Ok(())
+}
+
+/// Returns a path in the directory at which no earlier move has left its snapshot.
+fn snapshot_path(invocation: &Invocation) -> PathBuf {
+    let names = (1_u64..).map(|number| match number {
+        1 => "before-kelson.db".to_owned(),
+        _ => format!("before-kelson.{number}.db"),
+    });
+    names
+        .map(|name| invocation.root.join(name))
+        .find(|path| !path.exists())
+        .expect("a directory has finitely many entries")
+}
+
+/// Returns the plan, and adds its warnings to `report`.
+fn describe(
+    invocation: &Invocation,
+    fleet: &Fleet,
+    report: &mut Report,
+    preparation: &Preparation,
+    snapshot: &std::path::Path,
+) -> Vec<String> {
+    let world = fleet.world();
+    let binary = &invocation.access.binary;
+    let mut steps = vec![format!(
+        "Write the directory, and save a snapshot as {}.",
+        snapshot.display()
+    )];
+    for changes_user in [false, true] {
+        let surveys = report
+            .surveys
+            .iter()
+            .filter(|(_, survey)| survey.changes_user == changes_user);
+        let names = world.names(&surveys.map(|(index, _)| *index).collect::<Vec<_>>());
+        let program = format!("Kelson {}", binary.version.as_deref().unwrap_or_default());
+        let program = program.trim_end();
+        steps.extend((!names.is_empty()).then(|| match (&preparation.image, changes_user) {
+            (Some(image), _) => format!("Pull {image} on {names}."),
+            (None, false) => format!("Install {program} on {names}, with etcd's user, settings and paths."),
+            (None, true) => format!("Install {program} on {names}. The data goes to /var/lib/kelson, because a purge of Debian's package deletes /var/lib/etcd."),
+        }));
+    }
+    steps.extend(
+        preparation
+            .has_shadow
+            .then(|| "Convert a copy of the data on each machine, while etcd serves.".to_owned()),
+    );
+    steps.push("Check again. Then stop etcd and start Kelson, on all machines at once.".to_owned());
+    steps.push(
+        "Compare the hashes with etcd's. If Kelson does not serve correctly, go back to etcd.".to_owned(),
+    );
+    let mut lines = plan::numbered(&steps);
+    lines.extend(
+        Outage::estimate(fleet, Server::Kelson, preparation.has_shadow).announce(&mut report.findings),
+    );
+    if preparation.image.is_none() {
+        lines.push("Afterwards, a playbook for etcd no longer changes the settings, and must not change the members. Use 'kelson cluster' for both.".to_owned());
+        match binary.build {
+            Some(UNOPTIMIZED_BUILD) => report.findings.warnings.extend(binary.build_notice()),
+            _ => lines.extend(binary.build_notice()),
+        }
+    }
+    lines
+}
+
+/// Says how the move has ended, and what comes next.
+fn finish(
+    invocation: &Invocation,
+    transfer: &Transfer,
+    ending: Ending,
+    image: Option<&str>,
+) -> Result<(), CommandError> {
+    let has_moved = matches!(ending, Ending::Serves(_)) && transfer.memory.goal == Server::Kelson;
+    if has_moved && transfer.memory.has_tried(Step::Compare) {
+        tell(match transfer.has_equal_hash {
+            true => "    They are equal.",
+            false => {
+                "    No hash could be compared, because of a compaction or an interruption. The members have compared their data."
+            }
+        })?;
+    }
+    let result = invocation.conclude(transfer, ending, Server::Kelson);
+    if has_moved {
+        let mut lines = directory_advice(invocation, &transfer.fleet)
+            .into_iter()
+            .collect::<Vec<_>>();
+        if transfer.fleet.has_static_pods() {
+            lines.extend(kubeadm_advice(
+                image.unwrap_or_default(),
+                is_stacked(&transfer.fleet),
+            ));
+        }
+        lines.push(format!(
+            "To go back to etcd, run 'kelson cluster leave {}'.",
+            invocation.quoted_root
+        ));
+        lines.iter().try_for_each(|line| tell(line))?;
+    }
+    result
+}
+
+/// Returns what the operator should do about the directory of a cluster that runs Kelson.
+fn directory_advice(invocation: &Invocation, fleet: &Fleet) -> Option<String> {
+    let directory = &invocation.quoted_root;
+    match invocation.root.is_dir() {
+        true => Some(format!(
+            "Copy {directory} to a safe place. It has the snapshot, and the credentials that you have given."
+        )),
+        false if fleet.has_static_pods() => None,
+        false => Some(format!(
+            "To write its directory, run 'kelson cluster pull {directory} {}'.",
+            invocation.addresses[0]
+        )),
+    }
+}

@@ -1,0 +1,150 @@
+//! `kelson cluster leave`: takes a cluster back to etcd, with its current data.
+
+use std::io::Write;
+
+use anyhow::anyhow;
+
+use super::{CERTIFICATES, Invocation, MACHINES, is_stacked, parse_image};
+use crate::cli::common::arguments::Arguments;
+use crate::cli::common::command::{Command, Takes};
+use crate::cli::common::flag::Flag;
+use crate::cli::common::output::CommandError;
+use crate::cli::deployment::cluster::commands::shared::{CONSENT, LOGIN};
+use crate::cli::deployment::cluster::desired::record::Record;
+use crate::cli::deployment::cluster::migration::checks;
+use crate::cli::deployment::cluster::migration::outage::Outage;
+use crate::cli::deployment::cluster::migration::run::Ending;
+use crate::cli::deployment::cluster::plan;
+use crate::cli::deployment::cluster::run::{Consent, tell};
+use crate::cli::deployment::host_migration::protocol::{Findings, Manager, Request, Server};
+
+const NEVER_MOVED: &str = "None of the machines that respond has run Kelson. If a playbook has rebuilt them, their etcd LACKS THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";
+
+#[rustfmt::skip]
+pub(crate) const COMMAND: Command = Command {
+    name: "cluster leave",
+    synopsis: "DIR [ADDRESS...] [flags]",
+    summary: "Take the cluster back to etcd, with its current data.",
+    about: "Check that every machine can run etcd, stop all members, convert the newest data, and start etcd. No acknowledged write \
+            is lost. If that fails, Kelson starts again.\n\
+            With the address of a machine, DIR need not exist.",
+    takes: Takes::Between(1, usize::MAX, "a directory"),
+    flags: &[&[
+        Flag::value("image", "", "etcd's image, for static pods; by default the one from before the move."),
+    ], MACHINES, &CERTIFICATES, &LOGIN, CONSENT],
+    run,
+};
+
+fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+    let mut invocation = Invocation::read(arguments, Server::Etcd)?;
+    let follows_members = true;
+    let (mut fleet, _) = invocation.connect(follows_members)?;
+    let world = fleet.world();
+    let mut lines = checks::states(&fleet);
+    // A cluster that has left, and whose machines were then rebuilt one by one, looks the same. So the run
+    // only warns.
+    if invocation.cluster_mark.is_some()
+        && invocation.unfinished_transfer().is_none()
+        && fleet.has_only_unmoved_etcd()
+    {
+        lines.push(format!("warning: {NEVER_MOVED}"));
+        let silent_machines = world.other_than(&world.matching(|_| true));
+        if !silent_machines.is_empty() {
+            let mut findings = Findings::default();
+            findings.problem(format!(
+                "{}: the machine cannot be asked, and may have the only copy of Kelson's data. The others have nothing to take back.",
+                world.names(&silent_machines)
+            ));
+            return invocation.agree(&lines, &findings).map(drop);
+        }
+    }
+    // An interrupted run may have started etcd, but has not verified it.
+    let is_unverified = invocation
+        .unfinished_transfer()
+        .is_some_and(|record| record.goal == Server::Etcd);
+    if !is_unverified
+        && world.is_etcd_in_charge()
+        && world.other_than(&world.serving(Server::Etcd)).is_empty()
+    {
+        if invocation.consent != Consent::DryRun {
+            Record::delete(&invocation.root)?;
+        }
+        lines.push("The cluster runs etcd already.".to_owned());
+        return lines.iter().try_for_each(|line| tell(line));
+    }
+
+    let recorded_image = fleet.states().find_map(|state| match &state.manager {
+        Manager::StaticPod(image) => image.clone(),
+        Manager::Unit(_) => None,
+    });
+    let image = arguments
+        .typed("image", parse_image)?
+        .or(recorded_image)
+        .filter(|_| fleet.has_static_pods());
+    let mut findings = checks::of_leave(&mut fleet, image.clone()).findings;
+    if fleet.has_static_pods() && image.is_none() {
+        findings.problem("No machine knows etcd's image. Pass it with --image.");
+    }
+    let is_interrupted = !world
+        .matching(|state| state.in_charge != Some(Server::Kelson))
+        .is_empty()
+        || invocation.unfinished_transfer().is_some();
+    if is_interrupted && world.serving(Server::Kelson).is_empty() {
+        // A refusal would keep the cluster down, and each step checks what it needs.
+        findings.warnings.append(&mut findings.problems);
+    } else if !world.other_than(&world.matching(|_| true)).is_empty() {
+        findings.problem(
+            "Every member goes back to etcd, so first remove or replace a member whose machine is lost. Without a quorum, first run 'kelson cluster recover'.",
+        );
+    } else if fleet.states().any(|state| state.status.is_err()) {
+        let silent = world.names(&world.matching(|state| state.status.is_err()));
+        findings.warnings.push(format!("{silent}: the member completes no read, or refuses the credentials. So its space and quota were not checked."));
+    }
+    if findings.problems.is_empty() {
+        let mut steps: Vec<_> = image.iter().map(|image| format!("Pull {image}.")).collect();
+        steps.extend(
+            [
+                "Stop and disable Kelson, on all machines at once.",
+                "Give every machine the data of the newest log, in etcd's format.",
+                "Start etcd, and check that each member serves that data and accepts writes.",
+                "If one of these steps fails, start Kelson again.",
+            ]
+            .map(str::to_owned),
+        );
+        lines.extend(plan::numbered(&steps));
+        let has_shadows = false;
+        lines.extend(Outage::estimate(&fleet, Server::Etcd, has_shadows).announce(&mut findings));
+    }
+    if !invocation.agree(&lines, &findings)? {
+        return Ok(());
+    }
+
+    fleet.lock()?;
+    if let Some(image) = &image {
+        let machines = fleet.world().matching(|state| !state.runs(Server::Etcd));
+        tell(&format!("==> Pull {image}."))?;
+        let results = fleet.on(&machines, |site| {
+            let result = site.agent()?.change::<()>(Request::PrepareLeave(image.clone()));
+            result.map_err(|cause| anyhow!("{}: {cause:#}. No member was stopped", site.name))
+        });
+        results.into_iter().collect::<anyhow::Result<()>>()?;
+    }
+    let mut transfer = invocation.transfer(fleet, Server::Etcd, invocation.unfinished_transfer());
+    transfer.write_record()?;
+    let ending = transfer.carry_out()?;
+    let has_left = matches!(ending, Ending::Serves(_)) && transfer.memory.goal == Server::Etcd;
+    let result = invocation.conclude(&transfer, ending, Server::Etcd);
+    if has_left {
+        tell(
+            "Kelson's files stay in member.kelson in the data directory. Delete them when you no longer need them.",
+        )?;
+        if is_stacked(&transfer.fleet) {
+            tell("Now take Kelson's image and flags out of kubeadm's ClusterConfiguration.")?;
+        }
+    } else if transfer.memory.has_turned {
+        tell(
+            "Where the data was converted, a copy that is NOT ENCRYPTED stays in member.etcd in the data directory. Delete it once Kelson serves.",
+        )?;
+    }
+    result
+}

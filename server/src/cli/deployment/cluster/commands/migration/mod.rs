@@ -1,0 +1,388 @@
+//! `kelson cluster adopt` and `leave`, and what both read from their command lines and say at their ends.
+
+pub(super) mod adopt;
+pub(super) mod leave;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow, bail};
+
+use super::shared::{self, BINARY};
+use crate::base::escape::shell_word;
+use crate::base::key_text::printable;
+use crate::cli::common::arguments::Arguments;
+use crate::cli::common::connection;
+use crate::cli::common::flag::{ETCDCTL, Flag};
+use crate::cli::common::output::{CommandError, say};
+use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
+use crate::cli::deployment::cluster::desired::checked_address;
+use crate::cli::deployment::cluster::desired::record::{Record, TransferRecord};
+use crate::cli::deployment::cluster::migration::api_servers;
+use crate::cli::deployment::cluster::migration::fleet::{Access, Fleet, MACHINES_MAX};
+use crate::cli::deployment::cluster::migration::run::{Ending, Transfer};
+use crate::cli::deployment::cluster::run::{Consent, ask, tell};
+use crate::cli::deployment::host_migration::is_name_for_etcd;
+use crate::cli::deployment::host_migration::protocol::{Findings, Login, Options, Server};
+use crate::cli::deployment::setup::cluster_env::{self, ClusterEnv};
+use crate::cli::deployment::setup::directory::Directory;
+use crate::cli::deployment::setup::names::check_login;
+use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
+use crate::cli::deployment::setup::{directory_operand, syntax_error};
+
+#[rustfmt::skip]
+const MACHINES: &[Flag] = &[
+    Flag::value("ssh-user", "", "The user as whom ssh logs in; by default the directory's, or root, or the one in ssh's configuration."),
+    Flag::value("unit", "", "etcd's systemd unit, for machines that have several."),
+    BINARY.help("The kelson for the machines, of the same release; by default this one."),
+];
+
+#[rustfmt::skip]
+const CERTIFICATES: [Flag; 3] = Flag::with_variables(ETCDCTL, [
+    Flag::value("cacert", "", "CA bundle that verifies the members."),
+    Flag::value("cert", "", "Client certificate of root. kubeadm's machines have their own."),
+    Flag::value("key", "", "Key of that certificate."),
+]);
+
+/// What the command line and the cluster's directory give a transfer.
+struct Invocation {
+    root: PathBuf,
+    /// The directory as a word of a command line.
+    quoted_root: String,
+    /// The command line without the password, for a message.
+    command: String,
+    addresses: Vec<String>,
+    access: Access,
+    consent: Consent,
+    record: Option<Record>,
+    /// The `cluster.id` of an existing directory.
+    cluster_mark: Option<Vec<u8>>,
+    has_directory: bool,
+}
+
+/// Opens the cluster's directory at `root`, or a new one if that is missing or empty.
+fn open(root: &Path) -> anyhow::Result<Directory> {
+    Directory::empty(root).or_else(|_| Directory::open(root))
+}
+
+impl Invocation {
+    /// Reads the command line of a transfer towards `goal`.
+    fn read(arguments: &Arguments, goal: Server) -> Result<Self, CommandError> {
+        let root = directory_operand(arguments);
+        let directory = open(root)?;
+        let known = directory
+            .has(cluster_env::FILE)
+            .then(|| ClusterEnv::read(&directory))
+            .transpose()?;
+        let named_addresses = arguments.operands[1..]
+            .iter()
+            .map(|operand| checked_address(operand));
+        let mut addresses = named_addresses
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(syntax_error)?;
+        if addresses.is_empty() {
+            let members = known.iter().flat_map(|known| &known.members);
+            addresses = members
+                .map(|(_, address)| checked_address(address))
+                .collect::<Result<_, _>>()?;
+        }
+        addresses.sort();
+        addresses.dedup();
+        if !(1..=MACHINES_MAX).contains(&addresses.len()) {
+            return Err(CommandError::syntax(
+                "it requires the address of each member's machine, unless the directory lists them",
+            ));
+        }
+        let ssh_user = arguments
+            .supplied("ssh-user")
+            .or(known.as_ref().map(|known| &*known.ssh_user));
+        let is_default_user = ssh_user.is_none();
+        let ssh_user = ssh_user.unwrap_or("root");
+        check_login(ssh_user).map_err(syntax_error)?;
+        let unit = arguments.typed("unit", |name| match name.trim_end_matches(".service") {
+            name if is_name_for_etcd(name) => Ok(name.to_owned()),
+            _ => Err("it must name etcd's unit"),
+        })?;
+        let options = Options {
+            unit,
+            is_in_place: goal == Server::Kelson && arguments.is_set("in-place")?,
+            login: read_login(arguments, &directory, known.as_ref(), goal)?,
+            ..Options::default()
+        };
+        let first_member = directory.members()?.into_iter().next();
+        let mark = first_member.map(|name| directory.read_if_present(&format!("{name}/{CLUSTER_ID_FILE}")));
+        Ok(Self {
+            root: root.to_owned(),
+            quoted_root: shell_word(&arguments.operands[0]),
+            command: command_line(arguments, goal),
+            addresses,
+            access: Access {
+                ssh_user: ssh_user.to_owned(),
+                is_default_user,
+                binary: Binary::new(arguments.path(BINARY.name), Recipients::All)?,
+                options,
+            },
+            consent: shared::consent(arguments)?,
+            record: Record::read(root)?,
+            cluster_mark: mark.transpose()?.flatten(),
+            has_directory: known.is_some(),
+        })
+    }
+
+    /// Logs in at the machines, and checks that they belong to the cluster directory. Returns them with their
+    /// `cluster.id`. `follows_members` is that of [`Fleet::connect`].
+    fn connect(&mut self, follows_members: bool) -> anyhow::Result<(Fleet, Option<Vec<u8>>)> {
+        let mut fleet = Fleet::connect(&self.addresses, &mut self.access, follows_members)?;
+        let mark = self.check_directory(&mut fleet)?;
+        if self.consent != Consent::DryRun {
+            api_servers::restore_leftovers(&mut fleet)?;
+        }
+        Ok((fleet, mark))
+    }
+
+    /// Begins a run towards `goal`, which continues the one in `record` if that is given.
+    fn transfer(&self, fleet: Fleet, goal: Server, record: Option<TransferRecord>) -> Transfer {
+        Transfer::new(fleet, goal, self.root.clone(), self.command.clone(), record)
+    }
+
+    fn unfinished_transfer(&self) -> Option<TransferRecord> {
+        self.record.as_ref()?.transfer
+    }
+
+    /// Returns the `cluster.id` that the machines have. It fails if the directory is another cluster's.
+    fn check_directory(&self, fleet: &mut Fleet) -> anyhow::Result<Option<Vec<u8>>> {
+        let machines = fleet.world().matching(|_| true);
+        let marks = fleet.on(&machines, |site| {
+            Ok(site
+                .agent()?
+                .remote
+                .own_files(&[CLUSTER_ID_FILE.to_owned()])?
+                .remove(CLUSTER_ID_FILE))
+        });
+        let marks: Vec<_> = marks.into_iter().flatten().flatten().collect();
+        let directory = &self.quoted_root;
+        if self
+            .cluster_mark
+            .as_ref()
+            .is_some_and(|own| !marks.is_empty() && !marks.contains(own))
+        {
+            bail!(
+                "{directory} is the directory of another cluster than these machines have. Nothing was changed"
+            );
+        }
+        if self
+            .record
+            .as_ref()
+            .is_some_and(|record| record.transfer.is_none())
+            && fleet.world().serving(Server::Kelson).is_empty()
+        {
+            bail!(
+                "a 'kelson cluster restore' or 'recover' of {directory} is unfinished. Run that command again first"
+            );
+        }
+        Ok(marks.into_iter().next())
+    }
+
+    /// Prints the plan and the findings, and asks. Returns whether the run goes on.
+    fn agree(&self, lines: &[String], findings: &Findings) -> Result<bool, CommandError> {
+        let labelled = |label: &str, texts: &[String]| {
+            texts
+                .iter()
+                .map(|text| format!("{label}: {text}"))
+                .collect::<Vec<_>>()
+        };
+        let Findings {
+            problems,
+            warnings,
+            notes,
+        } = findings;
+        let lines = [
+            lines,
+            &labelled("note", notes),
+            &labelled("warning", warnings),
+            &labelled("problem", problems),
+        ]
+        .concat();
+        lines.iter().try_for_each(|line| tell(line))?;
+        if !problems.is_empty() {
+            return Err(anyhow!("the checks have failed. Nothing was changed").into());
+        }
+        tell("")?;
+        match self.consent {
+            Consent::DryRun => {
+                tell("The checks have passed. This was a dry run, and nothing was changed.").map(|()| false)
+            }
+            Consent::Ask => ask().map(|()| true),
+            Consent::Given => Ok(true),
+        }
+    }
+
+    /// Says how `transfer` has ended. It fails unless `goal` serves on all machines.
+    fn conclude(&self, transfer: &Transfer, ending: Ending, goal: Server) -> Result<(), CommandError> {
+        let world = transfer.fleet.world();
+        let directory = &self.quoted_root;
+        let mut complaints = Vec::new();
+        complaints.extend(
+            transfer
+                .cause_of_turn
+                .iter()
+                .map(|cause| format!("{} has not taken over, because {cause}", goal.name())),
+        );
+        match ending {
+            Ending::Serves(others) => {
+                let server = transfer.memory.goal;
+                tell(&format!(
+                    "{} serves on {}.",
+                    server.name(),
+                    world.names(&world.other_than(&others))
+                ))?;
+                for machine in others {
+                    let Ok(state) = &world.machines[machine].state else {
+                        let command = if server == Server::Etcd { "leave" } else { "adopt" };
+                        let cause = transfer.memory.describe(&world, &[machine]);
+                        complaints.push(format!("{cause}. Once it is back, run 'kelson cluster {command} {directory}'. If it is lost, replace its member"));
+                        continue;
+                    };
+                    let remedy = match (server, state.in_charge) {
+                        (Server::Kelson, _) if !transfer.fleet.has_static_pods() => {
+                            format!(
+                                "If it does not recover, run 'kelson cluster replace {directory} {}'",
+                                world.machines[machine].name
+                            )
+                        }
+                        (Server::Kelson, _) => {
+                            "If it does not recover, replace it; see docs/recovery.md#replace-a-member"
+                                .to_owned()
+                        }
+                        (Server::Etcd, Some(Server::Etcd)) => {
+                            "Correct the cause, and start etcd there".to_owned()
+                        }
+                        (Server::Etcd, _) => "See docs/migration.md#a-member-stays-behind".to_owned(),
+                    };
+                    complaints.push(format!(
+                        "{}. {remedy}",
+                        transfer.memory.describe(&world, &[machine])
+                    ));
+                }
+            }
+            Ending::Failed(cause) => {
+                let serving = [Server::Kelson, Server::Etcd]
+                    .into_iter()
+                    .find(|server| !world.serving(*server).is_empty());
+                let stay = if transfer.memory.staying.is_some() {
+                    "the cluster cannot go back to etcd: "
+                } else {
+                    ""
+                };
+                complaints.push(match serving {
+                    Some(server) => format!("{stay}{cause}. {} serves on {}. Correct the cause, and run the command again", server.name(), world.names(&world.serving(server))),
+                    None => {
+                        let has_machine_on_etcd = !world.matching(|state| state.in_charge == Some(Server::Etcd)).is_empty();
+                        let alternative = if has_machine_on_etcd { String::new() } else { format!(", or 'kelson cluster adopt {directory}' for Kelson") };
+                        format!(
+                            "{stay}{cause}. NO MEMBER IS SEEN TO SERVE. Correct the cause, and run 'kelson cluster leave {directory}' for \
+                             etcd{alternative}. If a machine is lost, see docs/migration.md#a-machine-is-lost"
+                        )
+                    }
+                });
+            }
+        }
+        complaints
+            .iter()
+            .for_each(|complaint| say(&format!("kelson cluster: {}\n", printable(complaint))));
+        if complaints.is_empty() {
+            Ok(())
+        } else {
+            Err(CommandError::Reported)
+        }
+    }
+}
+
+/// Returns the command as a shell reads it, without a password.
+fn command_line(arguments: &Arguments, goal: Server) -> String {
+    let is_adoption = goal == Server::Kelson;
+    let mut words = vec![format!(
+        "kelson cluster {}",
+        if is_adoption { "adopt" } else { "leave" }
+    )];
+    words.extend(arguments.operands.iter().map(|operand| shell_word(operand)));
+    for name in ["image", "ssh-user", "unit", "binary", "cacert", "cert", "key"] {
+        words.extend(
+            arguments
+                .given(name)
+                .map(|value| format!("--{name} {}", shell_word(value))),
+        );
+    }
+    let user = arguments.given("user").and_then(|user| user.split(':').next());
+    words.extend(user.map(|name| format!("--user {}", shell_word(name))));
+    words.extend(
+        (is_adoption && arguments.is_set("in-place").unwrap_or_default()).then(|| "--in-place".to_owned()),
+    );
+    words.join(" ")
+}
+
+/// Reads root's credentials. A move to Kelson takes etcd's from the `ETCDCTL_*` variables. Otherwise, as in
+/// the other commands, only a flag takes the place of the directory's files, which `known` names.
+fn read_login(
+    arguments: &Arguments,
+    directory: &Directory,
+    known: Option<&ClusterEnv>,
+    goal: Server,
+) -> anyhow::Result<Login> {
+    let read = |flag: &str, own_path: fn(&ClusterEnv) -> &String| {
+        let own = known.and_then(|known| std::fs::read(directory.path(own_path(known))).ok());
+        match arguments.path(flag) {
+            Some(path) if own.is_none() || arguments.is_given(flag) || goal == Server::Kelson => {
+                std::fs::read(&path)
+                    .map(Some)
+                    .with_context(|| format!("cannot read {}", path.display()))
+            }
+            _ => Ok(own),
+        }
+    };
+    let key_pair = read("cert", |known| &known.certificate_file)?.zip(read("key", |known| &known.key_file)?);
+    let user = arguments
+        .supplied("user")
+        .or(known.and_then(|known| known.user.as_deref()));
+    Ok(Login {
+        bundle: read("cacert", |known| &known.ca_file)?,
+        key_pair,
+        password: user
+            .map(|user| connection::credentials(user, arguments.supplied("password")))
+            .transpose()?,
+    })
+}
+
+/// Parses the value of `--image`, which becomes a word of a manifest.
+fn parse_image(text: &str) -> Result<String, &'static str> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/@+".contains(&byte);
+    match text.starts_with(|first: char| first.is_ascii_alphanumeric()) && text.bytes().all(is_allowed) {
+        true => Ok(text.to_owned()),
+        false => Err("it is not the name of an image"),
+    }
+}
+
+/// Whether a member shares its node with kube-apiserver. Otherwise kubeadm calls the store external.
+fn is_stacked(fleet: &Fleet) -> bool {
+    fleet.states().any(|state| state.api_server.is_local())
+}
+
+/// Returns the lines that tell kubeadm to keep `image`, which ends with `/etcd` and a tag.
+fn kubeadm_advice(image: &str, is_stacked: bool) -> Vec<String> {
+    if !is_stacked {
+        return vec![
+            "These hosts run no kube-apiserver, so the store is external, and the cluster's kubeadm-config needs no change.".to_owned(),
+            "If you generate their manifests again, use Kelson's image; see docs/kubernetes.md#kubeadm.".to_owned(),
+        ];
+    }
+    let mut lines = vec![
+        "Once kube-apiserver is back, run 'kubectl -n kube-system edit configmap kubeadm-config'.".to_owned(),
+        "Unless the ClusterConfiguration has etcd.external, set these in it:".to_owned(),
+    ];
+    let (repository, tag) = image.rsplit_once("/etcd:").unwrap_or(("REPOSITORY", "TAG"));
+    lines.extend(["  etcd:", "    local:"].map(str::to_owned));
+    lines.extend([
+        format!("      imageRepository: {repository}"),
+        format!("      imageTag: {tag}"),
+    ]);
+    lines
+}

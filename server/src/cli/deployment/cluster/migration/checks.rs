@@ -1,0 +1,207 @@
+//! The checks before etcd or Kelson stops. They change nothing, and list all problems at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::fleet::{Fleet, Site};
+use super::hashes;
+use crate::cli::deployment::host_migration::protocol::{Findings, Manager, Request, Server, State, Survey};
+use crate::cli::migration::check_adoption::Hash;
+use crate::frontend::status_page::units;
+
+/// What the checks of all machines have found.
+#[derive(Default)]
+pub(crate) struct Report {
+    pub findings: Findings,
+    /// The survey of each machine that has made one, by its index in the fleet.
+    pub surveys: BTreeMap<usize, Survey>,
+    /// The hash that etcd's members agree on.
+    pub hash: Option<Hash>,
+}
+
+/// Checks the move to Kelson.
+pub(crate) fn of_move(fleet: &mut Fleet) -> Report {
+    let mut report = survey(fleet, Request::CheckMove, |_| true);
+    let findings = &mut report.findings;
+    for Site { address, state, .. } in &fleet.strays {
+        findings.problem(match state {
+            Ok(_) => format!("{address} has no member of this cluster, or is named twice."),
+            Err(cause) => format!("{address}: {cause}."),
+        });
+    }
+    let mut texts = Vec::new();
+    for Site { name, state, .. } in &fleet.sites {
+        match state {
+            Ok(State { status: Err(cause), running: Some(_), .. }) => texts.push((
+                name.clone(),
+                format!("etcd completes no read ({cause}). If it serves, set ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY, or ETCDCTL_USER, to root's."),
+            )),
+            Ok(State { status: Ok(status), .. }) => findings.warnings.extend(status.alarms.iter().map(|alarm| format!("{name} reports {}.", alarm.trim()))),
+            _ => {}
+        }
+    }
+    findings.problems.extend(grouped(texts));
+    if fleet
+        .states()
+        .filter_map(|state| state.data)
+        .map(|data| data.cluster_id)
+        .collect::<BTreeSet<_>>()
+        .len()
+        > 1
+    {
+        findings.problem("The machines have the data of different clusters.");
+    }
+    if fleet.has_static_pods()
+        && fleet
+            .states()
+            .any(|state| matches!(state.manager, Manager::Unit(_)))
+    {
+        findings.problem("Some members are static pods, and others are systemd's. Move such a cluster by hand; see docs/migration.md#by-hand.");
+    }
+    if !fleet.world().serving(Server::Etcd).is_empty() {
+        match hashes::of_etcd(fleet) {
+            Ok(hash) => report.hash = hash,
+            Err(cause) => findings.problem(format!("hashes: {cause:#}.")),
+        }
+    }
+    report
+}
+
+/// Checks the way back to etcd, on the machines that Kelson is in charge of. Static pods would get `image`.
+pub(crate) fn of_leave(fleet: &mut Fleet, image: Option<String>) -> Report {
+    // Without a quorum, a member that has lost its data cannot be replaced first. So it stays behind.
+    let can_replace = !fleet.world().serving(Server::Kelson).is_empty();
+    let is_concerned =
+        |state: &State| state.in_charge == Some(Server::Kelson) && (can_replace || state.data.is_some());
+    let mut report = survey(fleet, Request::CheckLeave(image), is_concerned);
+    for (index, cause) in report
+        .surveys
+        .iter()
+        .filter_map(|(index, survey)| Some((index, survey.refusal.as_ref()?)))
+    {
+        let text = format!(
+            "{}: its data cannot be converted ({cause}).",
+            fleet.sites[*index].name
+        );
+        // Kelson can take over again from an etcd that fails only if every member was converted.
+        match can_replace {
+            true => report.findings.problem(format!(
+                "{text} First replace the member; see docs/recovery.md#replace-a-member."
+            )),
+            false => report.findings.warnings.push(format!("{text} It stays behind.")),
+        }
+    }
+    for Site { address, state, .. } in &fleet.strays {
+        if state.as_ref().is_ok_and(|state| state.status.is_ok()) {
+            report
+                .findings
+                .problem(format!("{address} serves another cluster, or is named twice."));
+        }
+    }
+    report
+}
+
+/// Sends `request` to the machines that are `is_concerned`. Every machine must have responded.
+fn survey(fleet: &mut Fleet, request: Request, is_concerned: impl Fn(&State) -> bool) -> Report {
+    let machines = fleet.world().matching(is_concerned);
+    let results = fleet.on(&machines, |site| site.agent()?.ask::<Survey>(request.clone()));
+    let mut report = Report::default();
+    let [mut problems, mut warnings, mut notes] = [const { Vec::new() }; 3];
+    for site in &fleet.sites {
+        problems.extend(
+            site.state
+                .as_ref()
+                .err()
+                .map(|cause| (site.name.clone(), format!("{cause}."))),
+        );
+    }
+    for (index, result) in machines.into_iter().zip(results) {
+        let name = &fleet.sites[index].name;
+        let named = |texts: &[String]| {
+            texts
+                .iter()
+                .map(|text| (name.clone(), text.clone()))
+                .collect::<Vec<_>>()
+        };
+        match result {
+            Ok(survey) => {
+                problems.extend(named(&survey.findings.problems));
+                warnings.extend(named(&survey.findings.warnings));
+                notes.extend(named(&survey.findings.notes));
+                report.surveys.insert(index, survey);
+            }
+            Err(cause) => problems.push((name.clone(), format!("{cause:#}."))),
+        }
+    }
+    [
+        report.findings.problems,
+        report.findings.warnings,
+        report.findings.notes,
+    ] = [problems, warnings, notes].map(grouped);
+    report
+}
+
+/// Returns each distinct text once, after the names of the machines that have given it.
+fn grouped(texts: Vec<(String, String)>) -> Vec<String> {
+    let mut groups = Vec::<(Vec<String>, String)>::new();
+    for (name, text) in texts {
+        match groups.iter_mut().find(|(_, known)| *known == text) {
+            Some((names, _)) => names.push(name),
+            None => groups.push((vec![name], text)),
+        }
+    }
+    groups
+        .into_iter()
+        .map(|(names, text)| format!("{}: {text}", names.join(", ")))
+        .collect()
+}
+
+/// Returns a line about each machine.
+pub(crate) fn states(fleet: &Fleet) -> Vec<String> {
+    let width = |field: fn(&Site) -> &String| {
+        fleet
+            .sites
+            .iter()
+            .map(|site| field(site).len())
+            .max()
+            .unwrap_or_default()
+    };
+    let (name_width, address_width) = (width(|site| &site.name), width(|site| &site.address));
+    let line = |Site {
+                    name, address, state, ..
+                }: &Site| {
+        let text = state.as_ref().map_or_else(|_| "unknown".to_owned(), describe);
+        format!("{name:name_width$}  {address:address_width$}  {text}")
+    };
+    fleet.sites.iter().map(line).collect()
+}
+
+fn describe(state: &State) -> String {
+    let Some(server) = state.in_charge else {
+        return "stopped on the way between etcd and Kelson".to_owned();
+    };
+    let place = match (&state.manager, server) {
+        (Manager::StaticPod(_), _) => "a static pod".to_owned(),
+        (Manager::Unit(unit), Server::Etcd) => format!("{unit}.service"),
+        (Manager::Unit(_), Server::Kelson) => "kelson.service".to_owned(),
+    };
+    match &state.status {
+        Ok(status) => {
+            let version = if server == Server::Etcd {
+                format!(" {}", status.version)
+            } else {
+                String::new()
+            };
+            let role = if status.is_leader { ", leader" } else { "" };
+            format!(
+                "{}{version} in {place}, {}{role}",
+                server.name(),
+                units::bytes(status.database_bytes)
+            )
+        }
+        Err(_) if state.mismatch.is_some() => {
+            format!("{} in {place}, on OTHER DATA than the cluster's", server.name())
+        }
+        Err(_) if state.running.is_some() => format!("{} in {place}, no response", server.name()),
+        Err(_) => format!("{} in {place}, stopped", server.name()),
+    }
+}

@@ -1,0 +1,115 @@
+//! The checks of a static pod before either migration stops it.
+
+use std::path::Path;
+
+use anyhow::bail;
+
+use super::manifest::{self, Manifest};
+use super::{ETCD_IMAGE_FILE, MANIFEST, ORIGINAL_MANIFEST, Pod, api_server, kubelet};
+use crate::cli::deployment::host_migration::paths::{self, is_same};
+use crate::cli::deployment::host_migration::protocol::{API_SERVER_MANIFEST, Findings};
+use crate::cli::deployment::host_migration::runnable::{check_settings, check_writable};
+use crate::cli::deployment::host_migration::system;
+use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
+use crate::config::flags::releases::Release;
+
+use super::runtime::Sandboxes;
+
+impl Pod {
+    /// Fails unless the host has the pod's directories at the same paths. All other code relies on that.
+    pub(crate) fn check_volumes(&self) -> anyhow::Result<()> {
+        for directory in self
+            .settings
+            .path("data-dir")
+            .iter()
+            .chain(&self.settings.separate_wal_dir())
+        {
+            let on_host = self.manifest.host_path(directory);
+            if !on_host.is_some_and(|on_host| on_host == *directory || is_same(&on_host, directory)) {
+                bail!(
+                    "the pod's {} is not the machine's. Mount that volume at its own path",
+                    directory.display()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the manifests can be parked and edited, and that the kubelet will run the result.
+    pub(crate) fn check(&self, findings: &mut Findings) {
+        if kubelet().is_none() {
+            findings
+                .problem("the kubelet is not running, so nothing would start the member again. Start it.");
+        }
+        if let Err(cause) = Sandboxes::list() {
+            findings.problem(format!(
+                "crictl, which pulls the image and watches the pods, fails: {cause:#}."
+            ));
+        }
+        check_writable(&[manifest::DIRECTORY, CONFIG_DIRECTORY], findings);
+        let parked_pods = [
+            Some(self.manifest.pod_name()),
+            api_server::manifest().map(|own| own.pod_name()),
+        ];
+        for (path, other) in Manifest::all_installed() {
+            let is_known = [MANIFEST, API_SERVER_MANIFEST].map(Path::new).contains(&&*path);
+            if !is_known && parked_pods.contains(&Some(other.pod_name())) {
+                findings.problem(format!(
+                    "the kubelet also reads {}, and could run that pod instead. Move the file elsewhere.",
+                    path.display()
+                ));
+            }
+        }
+        let has_other_settings = self.process().is_some_and(|(_, process)| {
+            let environment = process.environment();
+            let flags = self
+                .settings
+                .flags
+                .iter()
+                .map(|word| manifest::expand(word, &environment));
+            let has_variable = |(name, value): &(String, String)| {
+                environment.contains(&(name.clone(), manifest::expand(value, &environment)))
+            };
+            !flags.eq(process.command_line().into_iter().skip(1))
+                || !self.settings.variables.iter().all(has_variable)
+        });
+        if !self.manifest.is_editable() || has_other_settings || self.settings.setting("data-dir").is_none() {
+            findings.problem(format!(
+                "{MANIFEST} must have one container, with the flags and the variables of the running member, and one flag on each line."
+            ));
+        }
+    }
+
+    /// Checks that the etcd in `image` accepts the manifest that [`Self::start_etcd`] would install.
+    pub(crate) fn check_for_etcd(&self, image: &str, findings: &mut Findings) {
+        let removed_flags = self.manifest.kelsons_flags();
+        if !removed_flags.is_empty() {
+            findings.warnings.push(format!(
+                "The manifest loses {}, which etcd would refuse.",
+                removed_flags.join(", ")
+            ));
+        }
+        let mut settings = self.manifest.without_kelsons_flags().settings();
+        if let Some(release) = Release::of_image(image) {
+            let remedy = format!(
+                "Pass a release of etcd that accepts this with --image. Or edit {MANIFEST}, on one node at a time, because the kubelet then takes about a minute to restart the member."
+            );
+            return check_settings(&settings, release, &remedy, findings);
+        }
+        // Whatever its release is, the image accepts what it ran with before the migration.
+        if system::read_line(ETCD_IMAGE_FILE).as_deref() == Some(image)
+            && let Some(original) = Manifest::read(ORIGINAL_MANIFEST).map(|original| original.settings())
+        {
+            settings.flags.retain(|flag| !original.flags.contains(flag));
+            settings
+                .variables
+                .retain(|variable| !original.variables.contains(variable));
+        }
+        if !settings.flags.is_empty() || !settings.variables.is_empty() {
+            findings.warnings.push(format!(
+                "Not checked: whether {image} accepts the settings in {}, because its tag names no known release of etcd.",
+                paths::name_of(Path::new(MANIFEST))
+            ));
+        }
+    }
+}

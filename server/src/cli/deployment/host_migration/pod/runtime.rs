@@ -1,0 +1,123 @@
+//! Calls to the node's container runtime, through `crictl`.
+
+use anyhow::Context;
+use serde_json::Value;
+
+use super::manifest::{Manifest, PodName};
+use crate::cli::deployment::host_migration::system::run;
+
+/// Returns the list `field` in the JSON output of `crictl WORDS`. Empty output counts as an empty list.
+fn list(words: &[&str], field: &str) -> anyhow::Result<Vec<Value>> {
+    let output = run("crictl", &[words, &["--output", "json"]].concat())?;
+    if output.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut response: Value = serde_json::from_str(&output).context("cannot read the output of crictl")?;
+    Ok(response
+        .get_mut(field)
+        .and_then(Value::as_array_mut)
+        .map(std::mem::take)
+        .unwrap_or_default())
+}
+
+/// The pod sandboxes that the runtime has not stopped. The kubelet can start a container only in those.
+pub(super) struct Sandboxes {
+    all: Vec<Value>,
+    /// The static pods of the node.
+    static_pods: Vec<PodName>,
+}
+
+impl Sandboxes {
+    pub(super) fn list() -> anyhow::Result<Self> {
+        let manifests = Manifest::all_installed();
+        Ok(Self {
+            all: list(&["pods", "--state", "ready"], "items")?,
+            static_pods: manifests
+                .iter()
+                .map(|(_, manifest)| manifest.pod_name())
+                .collect(),
+        })
+    }
+
+    /// Returns the ids of the sandboxes of the static pod `pod`.
+    ///
+    /// A sandbox is called `NAME-NODE`, and the node's name is not known here. So `etcd-events-node1` belongs
+    /// to `etcd` unless the node has a static pod `etcd-events`. Pods from the API server never match, which
+    /// excludes those of hosted control planes.
+    pub(super) fn of(&self, pod: &PodName) -> Vec<&str> {
+        let could_be = |sandbox: &Value, pod: &PodName| {
+            let name = sandbox["metadata"]["name"].as_str().unwrap_or_default();
+            sandbox["metadata"]["namespace"] == *pod.namespace && name.starts_with(&format!("{}-", pod.name))
+        };
+        let is_own = |sandbox: &&Value| {
+            let is_better_match =
+                |other: &PodName| other.name.len() > pod.name.len() && could_be(sandbox, other);
+            sandbox["annotations"]["kubernetes.io/config.source"] == "file"
+                && could_be(sandbox, pod)
+                && !self.static_pods.iter().any(is_better_match)
+        };
+        self.all
+            .iter()
+            .filter(is_own)
+            .filter_map(|sandbox| sandbox["id"].as_str())
+            .collect()
+    }
+}
+
+/// Kills the running containers of `sandbox`.
+pub(super) fn kill_containers(sandbox: &str) -> anyhow::Result<()> {
+    for container in run("crictl", &["ps", "--quiet", "--pod", sandbox])?.lines() {
+        run("crictl", &["stop", "--timeout", "0", container])?;
+    }
+    Ok(())
+}
+
+/// Whether the newest container of `sandbox` has exited, or has failed to start.
+pub(super) fn has_exited(sandbox: &str) -> bool {
+    let containers = list(&["ps", "--all", "--pod", sandbox], "containers").unwrap_or_default();
+    let newest = containers
+        .iter()
+        .max_by_key(|container| container["metadata"]["attempt"].as_u64());
+    newest.is_some_and(|container| container["state"] == "CONTAINER_EXITED")
+}
+
+/// Pulls `image`. Unless `is_forced`, an image that the node already has is enough, because a node without a
+/// registry can import images.
+pub(super) fn pull(image: &str, is_forced: bool) -> anyhow::Result<()> {
+    if is_forced || run("crictl", &["inspecti", image]).is_err() {
+        run("crictl", &["pull", image]).with_context(|| format!("cannot pull {image}"))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_sandboxes_of_the_static_pod_match() {
+        let sandbox = |id: &str, namespace: &str, name: &str, source: &str| {
+            json!({
+                "id": id,
+                "metadata": {"namespace": namespace, "name": name},
+                "annotations": {"kubernetes.io/config.source": source},
+            })
+        };
+        let pod = |name: &str| PodName {
+            namespace: "kube-system".to_owned(),
+            name: name.to_owned(),
+        };
+        let sandboxes = Sandboxes {
+            all: vec![
+                sandbox("own", "kube-system", "etcd-node-1", "file"),
+                sandbox("events", "kube-system", "etcd-events-node-1", "file"),
+                sandbox("hosted", "kube-system", "etcd-0", "api"),
+                sandbox("tenant", "tenant", "etcd-node-1", "file"),
+            ],
+            static_pods: vec![pod("etcd-events")],
+        };
+        assert_eq!(sandboxes.of(&pod("etcd")), ["own"]);
+    }
+}
