@@ -22,11 +22,11 @@ use kelson_storage::revision::LogPosition;
 use super::convert::{Adopted, Start};
 
 /// Why a member does not follow an adoption of other logs, and the remedy.
-const EARLIER_MOVE: &str = "it runs Kelson on the data of an earlier move; stop it, start etcd on the other members, replace \
+const EARLIER_MIGRATION: &str = "it runs Kelson on the data of an earlier move; stop it, start etcd on the other members, replace \
                             that member there, and move again; but if a quorum serves on Kelson, replace this member instead";
 
 /// Why a member does not follow an adoption that may be of other logs, and the remedies.
-const UNPROVEN_MOVE: &str = "it runs Kelson on data that an older release has adopted, possibly in an earlier move; if that \
+const UNPROVEN_MIGRATION: &str = "it runs Kelson on data that an older release has adopted, possibly in an earlier move; if that \
                              cluster is the current one, replace this member in it, and otherwise replace that member in etcd's";
 
 /// What a member says about its etcd data.
@@ -122,7 +122,7 @@ fn follow(
     let is_considered =
         |(id, at): (u64, LogPosition)| peer.comparison.has_considered(id, at).unwrap_or(at <= end);
     if !log_ends(voters).into_iter().all(is_considered) {
-        return Err(EARLIER_MOVE);
+        return Err(EARLIER_MIGRATION);
     }
     let recorded = peer.comparison.log_ends.iter();
     let adopted = Adopted {
@@ -145,7 +145,7 @@ fn follow(
     let owner = voters
         .iter()
         .find(|voter| is_comparable && position(voter.reply.log_end) == Some(end));
-    let owner = owner.ok_or(UNPROVEN_MOVE)?.reply.member_id;
+    let owner = owner.ok_or(UNPROVEN_MIGRATION)?.reply.member_id;
     Ok(Decision::Prepare { end, owner })
 }
 
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_an_earlier_move_neither_takes_data_nor_ends_a_process() {
+    fn a_member_of_an_earlier_migration_neither_takes_data_nor_ends_a_process() {
         let ends = [(3, 5); 3];
         // etcd has run since, or was restored to a shorter log.
         for (term, index) in [(4, 6), (3, 6), (3, 4), (2, 5)] {
@@ -428,7 +428,7 @@ mod tests {
                 let Decision::Wait(reasons) = after_waiting(&own, &peers, &[2]) else {
                     panic!("{own:?} does not wait");
                 };
-                assert!(reasons.contains(&(2, EARLIER_MOVE.to_owned())));
+                assert!(reasons.contains(&(2, EARLIER_MIGRATION.to_owned())));
             }
         }
         let current = changed(adopter(&ends), |report| report.reply.member_id = 3);

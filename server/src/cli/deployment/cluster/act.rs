@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::desired::binary::Binary;
 use super::desired::record::Record;
-use super::desired::{Credentials, Layout, Member, Scope};
+use super::desired::{Credentials, DesiredMember, Layout, Scope};
 use super::observe::{self, Context, FORCE, Site};
 use super::reboot;
 use super::remote::api::{Answer, Api};
@@ -66,8 +66,9 @@ impl Cluster {
         known_peers: BTreeSet<String>,
     ) -> anyhow::Result<Self> {
         let api = Api::new(&credentials)?;
-        let open =
-            |member: &Member| Remote::open(&layout.ssh_user, &member.address, Some(&member.tunnel_targets));
+        let open = |member: &DesiredMember| {
+            Remote::open(&layout.ssh_user, &member.address, Some(&member.tunnel_targets))
+        };
         let remotes = machine::open_all(&layout.members, open);
         let sites = layout
             .members

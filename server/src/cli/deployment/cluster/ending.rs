@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::act::Cluster;
-use super::desired::{Member, Scope};
+use super::desired::{DesiredMember, Scope};
 use super::observe::Site;
 use super::remote::pause;
 use super::world::{Host, Intent, RunState, World};
@@ -79,7 +79,7 @@ pub(super) fn take_back_settings(
 
 /// Returns the flag of a certificate or a bundle among the files of `member`, if `report` shows other
 /// certificates for it.
-pub(super) fn unloaded_flag<'a>(member: &Member, report: &'a Report) -> Option<&'a str> {
+pub(super) fn unloaded_flag<'a>(member: &DesiredMember, report: &'a Report) -> Option<&'a str> {
     let mut flags = report
         .certificates
         .iter()

@@ -4,7 +4,7 @@
 use anyhow::bail;
 
 use super::act::Cluster;
-use super::desired::Member;
+use super::desired::DesiredMember;
 use super::forecast::Forecast;
 use super::remote::machine::Dial;
 use super::world::{Data, Goal, Host, Intent, Step, World};
@@ -49,7 +49,7 @@ pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result
 /// `listed_urls`. A single member that was migrated from etcd often has the default peer URL, `localhost`.
 /// `directory` is the cluster directory as a word of a command line.
 pub(super) fn check_dialable(
-    member: &Member,
+    member: &DesiredMember,
     listed_urls: &[String],
     new_url: &str,
     directory: &str,

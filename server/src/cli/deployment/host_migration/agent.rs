@@ -51,7 +51,7 @@ fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
         Request::LastLogLine => to_value(host()?.last_log_line()?),
         Request::Hash(revision) => to_value(host()?.member()?.hash(revision)?),
         Request::Snapshot => to_value(print_file(|output| host()?.member()?.snapshot(output))?),
-        Request::CheckMove => to_value(host()?.check_move()?),
+        Request::CheckMove => to_value(host()?.check_migration()?),
         Request::CheckLeave(image) => to_value(host()?.check_leave(image.as_deref())),
         Request::Prepare(preparation) => to_value(host()?.prepare(&preparation)?),
         Request::PrepareLeave(image) => to_value(host()?.prepare_leave(&image)?),

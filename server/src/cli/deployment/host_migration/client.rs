@@ -1,4 +1,4 @@
-//! [`Member`]: calls to the machine's own member, which may be etcd or Kelson.
+//! [`MemberClient`]: calls to the machine's own member, which may be etcd or Kelson.
 
 use std::fs;
 use std::future::ready;
@@ -12,7 +12,7 @@ use kelson_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 use tonic::Code;
 
-use super::invocation::Invocation;
+use super::invocation::ServerInvocation;
 use super::protocol::{Listed, Login, Roster, Status};
 use super::system;
 use crate::api::client::{Access, Client, Dialer, cause, within};
@@ -35,7 +35,7 @@ const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(300);
 const DEFAULT_URL: &str = "http://localhost:2379";
 
 /// A connection to the member, which has responded.
-pub(super) struct Member {
+pub(super) struct MemberClient {
     pub client: Client,
     status: pb::StatusResponse,
     runtime: Runtime,
@@ -44,7 +44,7 @@ pub(super) struct Member {
 }
 
 /// Returns kubeadm's health check certificate, which is beside the CA that the member trusts.
-pub(super) fn kubeadm_login(settings: &Invocation) -> Option<Login> {
+pub(super) fn kubeadm_login(settings: &ServerInvocation) -> Option<Login> {
     let bundle = settings.path("trusted-ca-file")?;
     let read = |name| fs::read(bundle.with_file_name(name)).ok();
     Some(Login {
@@ -55,7 +55,7 @@ pub(super) fn kubeadm_login(settings: &Invocation) -> Option<Login> {
 }
 
 /// Returns the URLs at which the member with `settings` may respond. A certificate need not be valid for all.
-fn candidate_urls(settings: &Invocation) -> Vec<Url> {
+fn candidate_urls(settings: &ServerInvocation) -> Vec<Url> {
     let mut urls = [
         settings.urls("advertise-client-urls"),
         settings.urls("listen-client-urls"),
@@ -88,11 +88,11 @@ fn failure(status: tonic::Status) -> anyhow::Error {
     anyhow!(cause(&status))
 }
 
-impl Member {
+impl MemberClient {
     /// Connects to the member `id`, which runs with `settings`. If `login_urls` are given, the password is
     /// first tried at those.
     pub(super) fn connect(
-        settings: &Invocation,
+        settings: &ServerInvocation,
         login: &Login,
         login_urls: &[String],
         id: u64,
@@ -307,7 +307,7 @@ impl Member {
 }
 
 /// Writes the files of `login` to `directory`, and returns the access that uses them.
-fn access(settings: &Invocation, login: &Login, directory: &Path) -> anyhow::Result<Access> {
+fn access(settings: &ServerInvocation, login: &Login, directory: &Path) -> anyhow::Result<Access> {
     let write = |name, contents: &[u8]| -> std::io::Result<PathBuf> {
         let path = directory.join(name);
         fs::write(&path, contents).map(|()| path)

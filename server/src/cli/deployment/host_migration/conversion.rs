@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use kelson_storage::member::MemberRecord;
 
 use super::inspection::ask_child;
-use super::invocation::{Invocation, variable_of};
+use super::invocation::{ServerInvocation, variable_of};
 use super::paths::ENVIRONMENT_FILE;
 use super::process::Process;
 use super::protocol::{Examination, Findings, Listed, Log, Request, Roster};
@@ -39,7 +39,7 @@ impl Conversion {
     ///
     /// `settings` must come from root's files, because root runs the key command. A process can rewrite its
     /// own settings.
-    pub(super) fn new(settings: &Invocation, needs_keys: bool, arguments: Vec<String>) -> Self {
+    pub(super) fn new(settings: &ServerInvocation, needs_keys: bool, arguments: Vec<String>) -> Self {
         let mut conversion = Self {
             variables: Vec::new(),
             arguments,
@@ -158,14 +158,14 @@ impl Conversion {
     /// `settings` are those of [`Self::new`], and `data_dir` has the member.
     pub(super) fn check(
         &self,
-        settings: &Invocation,
+        settings: &ServerInvocation,
         data_dir: &Path,
         kelson: Option<Process>,
         findings: &mut Findings,
     ) {
         let names_keys =
-            |settings: &Invocation| KEY_FLAGS.into_iter().any(|flag| settings.setting(flag).is_some());
-        let uses_keys = kelson.is_some_and(|process| names_keys(&Invocation::of_process(process)));
+            |settings: &ServerInvocation| KEY_FLAGS.into_iter().any(|flag| settings.setting(flag).is_some());
+        let uses_keys = kelson.is_some_and(|process| names_keys(&ServerInvocation::of_process(process)));
         if uses_keys && !has_etcd_database(data_dir) {
             if self.has_given_keys() {
                 self.check_given_keys(settings, findings);
@@ -190,11 +190,11 @@ impl Conversion {
     }
 
     /// Checks that a key file which the operator has chosen has all keys of the member's own.
-    fn check_given_keys(&self, settings: &Invocation, findings: &mut Findings) {
+    fn check_given_keys(&self, settings: &ServerInvocation, findings: &mut Findings) {
         let [file_flag, _] = KEY_FLAGS;
-        let arguments = Invocation {
+        let arguments = ServerInvocation {
             flags: self.arguments.clone(),
-            ..Invocation::default()
+            ..ServerInvocation::default()
         };
         let given = arguments
             .path(file_flag)

@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use serde::de::DeserializeOwned;
 
 use super::account::Account;
-use super::invocation::Invocation;
+use super::invocation::ServerInvocation;
 use super::protocol::{AGENT_COMMAND, Call, Findings, Options, REPLY, Request};
 use super::{paths, system};
 use crate::cli::migration::check_adoption::{Finding, Severity};
@@ -39,7 +39,7 @@ pub(super) fn ask_child<T: DeserializeOwned>(mut program: Command, request: Requ
 /// Adds the problems that a member with `settings` would have as `account`, if their topic `is_wanted`.
 /// Returns whether there are any.
 pub(super) fn inspect(
-    settings: &Invocation,
+    settings: &ServerInvocation,
     account: &Account,
     is_wanted: impl Fn(&str) -> bool,
     findings: &mut Findings,

@@ -1,4 +1,4 @@
-//! [`Invocation`]: the flags and the variables of one server, wherever they come from.
+//! [`ServerInvocation`]: the flags and the variables of one server, wherever they come from.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -25,7 +25,7 @@ const PASSED_PREFIXES: [&str; 2] = ["SSL_CERT_", "AWS_"];
 
 /// A server's settings. It has no `Debug`, because it can hold secrets.
 #[derive(Clone, Default)]
-pub(super) struct Invocation {
+pub(super) struct ServerInvocation {
     pub flags: Vec<String>,
     pub variables: Vec<(String, String)>,
     /// The directory to which other paths are relative.
@@ -41,7 +41,7 @@ fn is_passed(variable: &str) -> bool {
     PASSED_PREFIXES.iter().any(|prefix| variable.starts_with(prefix))
 }
 
-impl Invocation {
+impl ServerInvocation {
     /// Returns the settings with which `process` has started.
     pub(super) fn of_process(process: Process) -> Self {
         let mut variables = process.environment();
@@ -238,10 +238,10 @@ mod tests {
     use super::*;
 
     /// Returns the settings of a server that has only the configuration file `text`.
-    fn with_file(text: &str) -> (Invocation, tempfile::NamedTempFile) {
+    fn with_file(text: &str) -> (ServerInvocation, tempfile::NamedTempFile) {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, text).unwrap();
-        let invocation = Invocation {
+        let invocation = ServerInvocation {
             flags: vec![format!("--config-file={}", file.path().display())],
             variables: Vec::new(),
             directory: "/srv".into(),

@@ -1,4 +1,4 @@
-//! The files that a handover keeps on a machine, and questions about paths and mounts.
+//! The files that a migration keeps on a machine, and questions about paths and mounts.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::invocation::Invocation;
+use super::invocation::ServerInvocation;
 use super::paths;
 use super::protocol::Findings;
 use crate::config::flags::releases::Release;
@@ -20,7 +20,12 @@ pub(super) fn check_writable(directories: &[&str], findings: &mut Findings) {
 }
 
 /// Checks that etcd's `release` accepts `settings`. `remedy` says where to change them.
-pub(super) fn check_settings(settings: &Invocation, release: Release, remedy: &str, findings: &mut Findings) {
+pub(super) fn check_settings(
+    settings: &ServerInvocation,
+    release: Release,
+    remedy: &str,
+    findings: &mut Findings,
+) {
     let review = release.review(&settings.flags, &settings.variables);
     if !review.refusals.is_empty() {
         findings.problem(format!(

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 
 use super::conversion::{Conversion, has_etcd_database};
-use super::invocation::Invocation;
+use super::invocation::ServerInvocation;
 use super::protocol::Findings;
 use super::service::{Form, Service};
 use super::unit::{Unit, is_name_for_etcd};
@@ -166,7 +166,7 @@ fn run(options: &Options) -> Result<String, Stop> {
     run.service = service();
     run.service.check_wal_dir(&mut run.findings);
     match options.action.as_str() {
-        "from-etcd" => run.move_to_kelson(),
+        "from-etcd" => run.migrate_to_kelson(),
         "to-etcd" => run.convert_for_etcd(),
         _ => run.start_etcd(),
     }
@@ -201,7 +201,7 @@ impl Run<'_> {
             .then(|| format!("The checks passed. Without --check, this {plan}.")))
     }
 
-    fn move_to_kelson(mut self) -> Result<String, Stop> {
+    fn migrate_to_kelson(mut self) -> Result<String, Stop> {
         let form = if self.options.is_in_place {
             Form::InPlace
         } else {
@@ -304,7 +304,7 @@ impl Run<'_> {
         let needs_keys =
             !has_etcd_database(&service.kelson_dir) || service.kelson_dir.join("member/left").exists();
         let conversion = Conversion::new(
-            &Invocation::of_environment_file(),
+            &ServerInvocation::of_environment_file(),
             needs_keys,
             self.options.leave_arguments.clone(),
         );

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use rustix::process::Signal;
 
 use super::account::Account;
-use super::client::Member;
+use super::client::MemberClient;
 use super::process::Process;
 use super::{paths, system};
 use crate::cli::migration::shadow::{EVENTS_VARIABLE, Event};
@@ -23,7 +23,7 @@ pub(super) struct Shadow {
 impl Shadow {
     /// Starts to follow `member`, which runs as `account` on these directories.
     pub(super) fn start(
-        member: &Member,
+        member: &MemberClient,
         account: &Account,
         data_dir: &Path,
         wal_dir: Option<&Path>,

@@ -12,7 +12,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::invocation::Invocation;
+use super::invocation::ServerInvocation;
 use super::unit::Unit;
 use super::{paths, system};
 use crate::cli::deployment::setup::env_file::{self, Variables};
@@ -29,7 +29,7 @@ const SCRIPT_BYTES_MAX: u64 = 16 << 10;
 
 /// What a unit shows of etcd's settings.
 pub(super) struct UnitSettings {
-    pub known: Invocation,
+    pub known: ServerInvocation,
     /// Whether etcd gets no other settings than the known ones.
     pub is_complete: bool,
 }
@@ -185,7 +185,7 @@ impl UnitSettings {
             .map(|command| (command.flags, command.assignments))
             .unwrap_or_default();
         variables.extend(assignments);
-        let mut known = Invocation {
+        let mut known = ServerInvocation {
             flags,
             variables: variables.into_iter().collect(),
             directory: Path::new("/").join(unit.property("WorkingDirectory").trim_start_matches('!')),
@@ -195,7 +195,7 @@ impl UnitSettings {
     }
 
     /// Returns the settings, unless a wrapper could add some.
-    pub(super) fn complete(self) -> Option<Invocation> {
+    pub(super) fn complete(self) -> Option<ServerInvocation> {
         self.is_complete.then_some(self.known)
     }
 }

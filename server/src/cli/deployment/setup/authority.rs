@@ -15,7 +15,7 @@ use x509_parser::prelude::X509Name;
 
 use super::certificate::{Certificate, now};
 use super::directory::Directory;
-use super::names::{Address, Member};
+use super::names::{Address, MemberAddress};
 use crate::base::pem;
 use crate::cli::common::output::say;
 
@@ -158,7 +158,7 @@ impl Authority {
     pub(super) fn issue_server(
         &self,
         directory: &mut Directory,
-        member: &Member,
+        member: &MemberAddress,
         further: &[Address],
     ) -> anyhow::Result<()> {
         let stem = format!("{}/server", member.name);
@@ -168,7 +168,7 @@ impl Authority {
     }
 
     /// Plans the certificate and the key with which `member` accepts and dials its peers.
-    pub(super) fn issue_peer(&self, directory: &mut Directory, member: &Member) -> anyhow::Result<()> {
+    pub(super) fn issue_peer(&self, directory: &mut Directory, member: &MemberAddress) -> anyhow::Result<()> {
         // A peer checks the source address, which is 127.0.0.1 for a member on any loopback address.
         let is_loopback = matches!(member.address, Address::Ip(ip) if ip.is_loopback());
         let stem = format!("{}/peer", member.name);
@@ -299,7 +299,7 @@ fn common_name(text: &str) -> DistinguishedName {
     name
 }
 
-fn alternative_names(member: &Member, adds_loopback: bool) -> anyhow::Result<Vec<SanType>> {
+fn alternative_names(member: &MemberAddress, adds_loopback: bool) -> anyhow::Result<Vec<SanType>> {
     let mut addresses = vec![member.address.clone()];
     addresses.extend(adds_loopback.then_some(Address::Ip(Ipv4Addr::LOCALHOST.into())));
     with_addresses(Vec::new(), &addresses)

@@ -10,7 +10,7 @@ use super::authority::{Authority, CLIENT_CA, PEER_CA};
 use super::certificate::{Certificate, now};
 use super::clients::Issued;
 use super::directory::{Directory, TOP_LEVEL};
-use super::names::{Member, check_client};
+use super::names::{MemberAddress, check_client};
 use super::revocation::{self, Revoked};
 use super::rotation::Rotation;
 use super::server_names::{self, ServerNames};
@@ -295,7 +295,7 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
 }
 
 fn member(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let member = Member::parse(&arguments.operands[1]).map_err(syntax_error)?;
+    let member = MemberAddress::parse(&arguments.operands[1]).map_err(syntax_error)?;
     let name = &member.name;
     let mut directory = open_for_change(arguments)?;
     if directory.has(name) {

@@ -4,7 +4,7 @@
 
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, Variables};
-use super::names::Member;
+use super::names::MemberAddress;
 use super::settings::{self, CONFIG_FILE, UNIT_SETTINGS, Unit};
 use crate::config::urls::Url;
 
@@ -166,7 +166,7 @@ pub(crate) fn listed_peers(variables: &Variables) -> impl Iterator<Item = (&str,
 }
 
 /// Returns `cluster.env`.
-pub(super) fn of_cluster(members: &[Member]) -> String {
+pub(super) fn of_cluster(members: &[MemberAddress]) -> String {
     let addresses: Vec<_> = members
         .iter()
         .zip(1..)
@@ -176,7 +176,7 @@ pub(super) fn of_cluster(members: &[Member]) -> String {
         .iter()
         .map(|member| format!("{}={}", member.name, member.address))
         .collect();
-    let endpoints: Vec<_> = members.iter().map(Member::client_url).collect();
+    let endpoints: Vec<_> = members.iter().map(MemberAddress::client_url).collect();
     format!(
         r#"{CLUSTER_ENV_TITLE}
 {addresses}
@@ -192,7 +192,7 @@ export ETCDCTL_CACERT="$CLUSTER_DIR/client-ca.crt" ETCDCTL_CERT="$CLUSTER_DIR/ro
 }
 
 /// Returns the `kelson.env` of a member that bootstraps the cluster of `members`.
-pub(super) fn of_founder(member: &Member, members: &[Member], token: &str) -> String {
+pub(super) fn of_founder(member: &MemberAddress, members: &[MemberAddress], token: &str) -> String {
     let cluster: Vec<_> = members
         .iter()
         .map(|founder| format!("{}={}", founder.name, founder.peer_url()))
@@ -211,7 +211,11 @@ pub(super) fn of_founder(member: &Member, members: &[Member], token: &str) -> St
 
 /// Returns the `kelson.env` of a new `member` with the settings of another, whose file is `model` and whose
 /// flattened settings are `variables`.
-pub(super) fn of_joiner(member: &Member, model: &str, variables: &Variables) -> anyhow::Result<String> {
+pub(super) fn of_joiner(
+    member: &MemberAddress,
+    model: &str,
+    variables: &Variables,
+) -> anyhow::Result<String> {
     let mut member_settings = vec![("ETCD_NAME", member.name.clone())];
     member_settings.extend(address_settings(member, variables));
     joining(env_file::without(model, &NOT_INHERITED), member_settings)
@@ -219,7 +223,11 @@ pub(super) fn of_joiner(member: &Member, model: &str, variables: &Variables) -> 
 
 /// Returns the `kelson.env` of `member` at its new address. It keeps the role of its former file `former`,
 /// whose flattened settings are `variables`.
-pub(super) fn of_moved(member: &Member, former: &str, variables: &Variables) -> anyhow::Result<String> {
+pub(super) fn of_moved(
+    member: &MemberAddress,
+    former: &str,
+    variables: &Variables,
+) -> anyhow::Result<String> {
     let mut member_settings = address_settings(member, variables);
     member_settings.retain(|(name, _)| variables.contains_key(*name));
     joining(former.to_owned(), member_settings)
@@ -235,7 +243,7 @@ fn joining(text: String, mut member_settings: Vec<(&str, String)>) -> anyhow::Re
 
 /// Returns the URLs of `member`. They have the schemes and the ports of those in `model`, and else those of
 /// `kelson init`. Listeners on loopback stay, because local programs use them.
-fn address_settings(member: &Member, model: &Variables) -> Vec<(&'static str, String)> {
+fn address_settings(member: &MemberAddress, model: &Variables) -> Vec<(&'static str, String)> {
     let is_local = |url: &Url| !url.is_tcp() || is_loopback(url);
     let model_host = peer_host(model);
     let mut member_settings = Vec::new();
@@ -290,7 +298,7 @@ mod tests {
             ("10.0.0.4", "http://10.0.0.4:4001,http://127.0.0.1:4001"),
             ("db4", "http://0.0.0.0:4001"),
         ] {
-            let member = Member::parse(&format!("m4={address}")).unwrap();
+            let member = MemberAddress::parse(&format!("m4={address}")).unwrap();
             let joiner = env_file::parse(&of_joiner(&member, model, &variables).unwrap()).unwrap();
             assert_eq!(joiner["ETCD_LISTEN_CLIENT_URLS"], listeners);
             assert_eq!(joiner[PEER_URLS], format!("http://{address}:7001"));

@@ -13,7 +13,7 @@ use super::authority::{Authority, CLIENT_CA, PEER_CA};
 use super::clients::Issued;
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, quoted};
-use super::names::{Member, check_login};
+use super::names::{MemberAddress, check_login};
 use super::revocation::{self, Revoked};
 use super::server_names::{self, ServerNames};
 use super::syntax_error;
@@ -53,7 +53,7 @@ pub(crate) const COMMAND: Command = Command {
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let name = &arguments.operands[0];
     let root = directory_operand(arguments);
-    let is_member_operand = Member::parse(name).is_ok() && !root.exists();
+    let is_member_operand = MemberAddress::parse(name).is_ok() && !root.exists();
     if name.is_empty() || is_member_operand {
         return Err(CommandError::syntax(
             "the directory comes first, as in: kelson init my-cluster m1=10.0.0.1",
@@ -98,10 +98,10 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     }
 }
 
-fn parse_members(operands: &[String]) -> anyhow::Result<Vec<Member>> {
-    let mut members = Vec::<Member>::new();
+fn parse_members(operands: &[String]) -> anyhow::Result<Vec<MemberAddress>> {
+    let mut members = Vec::<MemberAddress>::new();
     for operand in operands {
-        let member = Member::parse(operand)?;
+        let member = MemberAddress::parse(operand)?;
         members
             .iter()
             .try_for_each(|other| member.check_compatible_with(other))?;
@@ -112,7 +112,7 @@ fn parse_members(operands: &[String]) -> anyhow::Result<Vec<Member>> {
 
 fn create(
     mut directory: Directory,
-    members: &[Member],
+    members: &[MemberAddress],
     archive: Option<Archive>,
     ssh_user: Option<&str>,
     server_names: &ServerNames,

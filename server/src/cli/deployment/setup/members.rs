@@ -14,7 +14,7 @@ use super::cluster_env::ClusterEnv;
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::Variables;
 use super::environment::{self, CLIENT_URLS, INITIAL_CLUSTER, PEER_URLS, path_of};
-use super::names::{Address, Member};
+use super::names::{Address, MemberAddress};
 use super::server_names;
 use super::settings::{self, UNIT_SETTINGS, delivered_path};
 use super::trust_log::{self, Change};
@@ -32,7 +32,11 @@ const KEY_PAIRS: [(&str, &str); 3] = [
 
 /// Plans the files of the new `member`, whose server certificate also gets `further` names. Returns the
 /// member whose settings it takes over.
-pub(crate) fn add(directory: &mut Directory, member: &Member, further: &[Address]) -> anyhow::Result<String> {
+pub(crate) fn add(
+    directory: &mut Directory,
+    member: &MemberAddress,
+    further: &[Address],
+) -> anyhow::Result<String> {
     let model = directory.members()?.into_iter().next();
     let model = model.context("the directory has no member whose settings could be copied")?;
     check_compatible_with_others(directory, member)?;
@@ -50,7 +54,7 @@ pub(crate) fn add(directory: &mut Directory, member: &Member, further: &[Address
 
 /// Plans a directory for `member` with the settings of the member `model`. It issues no certificate, and
 /// changes no list.
-pub(super) fn derive(directory: &mut Directory, member: &Member, model: &str) -> anyhow::Result<()> {
+pub(super) fn derive(directory: &mut Directory, member: &MemberAddress, model: &str) -> anyhow::Result<()> {
     let variables = settings::of_member(directory, model)?;
     let text = environment::of_joiner(
         member,
@@ -72,7 +76,7 @@ pub(crate) fn remove(directory: &mut Directory, name: &str) -> anyhow::Result<()
 
 /// Plans new keys and certificates for `members` at their new addresses. They keep their settings. One of
 /// them may get the former address of another.
-pub(crate) fn relocate(directory: &mut Directory, members: &[Member]) -> anyhow::Result<()> {
+pub(crate) fn relocate(directory: &mut Directory, members: &[MemberAddress]) -> anyhow::Result<()> {
     let Some(first) = members.first() else {
         return Ok(());
     };
@@ -131,7 +135,7 @@ pub(super) fn set_aside(directory: &mut Directory, name: &str) -> anyhow::Result
 /// before the member's start names those that are missing.
 fn issue_certificates(
     directory: &mut Directory,
-    member: &Member,
+    member: &MemberAddress,
     server_names: &[Address],
 ) -> anyhow::Result<()> {
     if Authority::has_key(directory, PEER_CA) {
@@ -145,7 +149,12 @@ fn issue_certificates(
 
 /// Plans the other files of `member`, with `text` as its `kelson.env`. The subdirectory `model` has the files
 /// that all members share. A file that the user has put into the member's subdirectory stays.
-fn create_files(directory: &mut Directory, member: &Member, text: String, model: &str) -> anyhow::Result<()> {
+fn create_files(
+    directory: &mut Directory,
+    member: &MemberAddress,
+    text: String,
+    model: &str,
+) -> anyhow::Result<()> {
     let private_files = files_of_other_address(directory, model, member)?;
     // The bundles and the data keys that are in use, and whatever else the settings name.
     for file in directory.tree(model)? {
@@ -165,7 +174,7 @@ fn create_files(directory: &mut Directory, member: &Member, text: String, model:
 fn files_of_other_address(
     directory: &Directory,
     model: &str,
-    member: &Member,
+    member: &MemberAddress,
 ) -> anyhow::Result<Vec<String>> {
     let variables = settings::of_member(directory, model)?;
     let file_of = |variable: &str| delivered_path(Path::new(variables.get(variable)?));
@@ -217,7 +226,7 @@ fn write_initial_cluster(directory: &mut Directory, entries: &[(String, String)]
 /// `ETCD_INITIAL_CLUSTER` so far. Returns the new one.
 fn enter(
     directory: &mut Directory,
-    member: &Member,
+    member: &MemberAddress,
     mut entries: Vec<(String, String)>,
 ) -> anyhow::Result<Vec<(String, String)>> {
     let name = &member.name;
@@ -282,7 +291,7 @@ fn take_out_of_cluster_env(directory: &mut Directory, name: &str) -> anyhow::Res
 
 /// Returns the members of the directory with the hosts of their peer URLs. A member whose settings have no
 /// such URL is taken from the list in those settings.
-pub(crate) fn with_addresses(directory: &Directory) -> anyhow::Result<Vec<Member>> {
+pub(crate) fn with_addresses(directory: &Directory) -> anyhow::Result<Vec<MemberAddress>> {
     let mut members = Vec::new();
     for name in directory.members()? {
         let variables = settings::of_member(directory, &name)?;
@@ -293,14 +302,14 @@ pub(crate) fn with_addresses(directory: &Directory) -> anyhow::Result<Vec<Member
         let host = environment::peer_host(&variables).or_else(listed_host);
         // A host of another form was written by hand.
         if let Some(address) = host.and_then(|host| Address::parse(&host).ok()) {
-            members.push(Member { name, address });
+            members.push(MemberAddress { name, address });
         }
     }
     Ok(members)
 }
 
 /// Checks that `member` can be in one cluster with the directory's members.
-fn check_compatible_with_others(directory: &Directory, member: &Member) -> anyhow::Result<()> {
+fn check_compatible_with_others(directory: &Directory, member: &MemberAddress) -> anyhow::Result<()> {
     with_addresses(directory)?
         .iter()
         .try_for_each(|other| member.check_compatible_with(other))

@@ -84,12 +84,12 @@ fn is_host_name(text: &str) -> bool {
 
 /// A member as the command line names it.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Member {
+pub(crate) struct MemberAddress {
     pub name: String,
     pub address: Address,
 }
 
-impl Member {
+impl MemberAddress {
     /// Parses `NAME=ADDRESS`.
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let Some((name, address)) = text.split_once('=') else {
@@ -196,7 +196,7 @@ mod tests {
             ("db-3.example.com=DB3.example.com", "https://db3.example.com:2380"),
             ("3_a=3a", "https://3a:2380"),
         ] {
-            assert_eq!(Member::parse(text).unwrap().peer_url(), url);
+            assert_eq!(MemberAddress::parse(text).unwrap().peer_url(), url);
         }
     }
 
@@ -207,8 +207,11 @@ mod tests {
             "", ".", "..", "../a", "a/b", "-a", "a b", "a,b", "a\nb", "$(a)", "a;b", "a'", "*", "é", &long,
         ];
         for text in hostile {
-            assert!(Member::parse(&format!("{text}=10.0.0.1")).is_err(), "{text}");
-            assert!(Member::parse(&format!("m1={text}")).is_err(), "{text}");
+            assert!(
+                MemberAddress::parse(&format!("{text}=10.0.0.1")).is_err(),
+                "{text}"
+            );
+            assert!(MemberAddress::parse(&format!("m1={text}")).is_err(), "{text}");
             assert!(check_client(text).is_err(), "{text}");
         }
         for address in [
@@ -222,10 +225,13 @@ mod tests {
             "fd00::1%eth0",
             "[a]",
         ] {
-            assert!(Member::parse(&format!("m1={address}")).is_err(), "{address}");
+            assert!(
+                MemberAddress::parse(&format!("m1={address}")).is_err(),
+                "{address}"
+            );
         }
         for name in ["push", "Start", "archive.key", "cluster.env"] {
-            assert!(Member::parse(&format!("{name}=a")).is_err(), "{name}");
+            assert!(MemberAddress::parse(&format!("{name}=a")).is_err(), "{name}");
         }
         for name in ["peer-ca", "Client-CA", "archive"] {
             assert!(check_client(name).is_err(), "{name}");

@@ -10,7 +10,7 @@ use super::certificate::Certificate;
 use super::clients::Issued;
 use super::cluster_env::ClusterEnv;
 use super::directory::Directory;
-use super::names::{Address, Member};
+use super::names::{Address, MemberAddress};
 use super::revocation::Revoked;
 use super::settings::{self, CONFIG_DIRECTORY};
 use super::trust_log::{self, Change};
@@ -115,7 +115,7 @@ pub(crate) fn complete_member(directory: &mut Directory, name: &str) -> anyhow::
             }
             [] if !directory.has(&path) && !directory.has(&format!("{name}/{kind}.key")) => {
                 let host = environment::peer_host(&variables).context("a member has no peer URL")?;
-                let member = Member {
+                let member = MemberAddress {
                     name: name.to_owned(),
                     address: Address::parse(&host)?,
                 };

@@ -69,7 +69,7 @@ pub(crate) struct Sources<'a> {
 }
 
 /// A command line and an environment with which the member's parser can run on the workstation.
-struct Invocation {
+struct ParserInput {
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
     /// The copy of the configuration file that `environment` names.
@@ -79,9 +79,14 @@ struct Invocation {
 impl Sources<'_> {
     /// Loads the settings as the member will. A configuration file counts only if its contents are known.
     pub(crate) fn load(&self) -> anyhow::Result<(Settings, Vec<Note>)> {
-        let invocation = self.invocation()?;
+        let parser_input = self.parser_input()?;
         let no_default_host = || None;
-        Settings::load(&invocation.arguments, &invocation.environment, no_default_host).map_err(describe)
+        Settings::load(
+            &parser_input.arguments,
+            &parser_input.environment,
+            no_default_host,
+        )
+        .map_err(describe)
     }
 
     /// Returns the settings of all sources as variables, together with the variables that are no settings. If
@@ -89,9 +94,9 @@ impl Sources<'_> {
     pub(crate) fn flattened(&self) -> Variables {
         let mut variables = self.environment();
         let values = self
-            .invocation()
+            .parser_input()
             .ok()
-            .and_then(|invocation| Values::read(&invocation.arguments, &invocation.environment).ok());
+            .and_then(|parser_input| Values::read(&parser_input.arguments, &parser_input.environment).ok());
         if let Some(values) = values {
             variables.retain(|name, _| !name.starts_with("ETCD_") && !name.starts_with("KELSON_DEFAULT_"));
             variables.extend(values.as_variables());
@@ -153,7 +158,7 @@ impl Sources<'_> {
             .map(Vec::as_slice)
     }
 
-    fn invocation(&self) -> anyhow::Result<Invocation> {
+    fn parser_input(&self) -> anyhow::Result<ParserInput> {
         let copy = self.config_contents().map(|contents| {
             let copy = NamedTempFile::new()?;
             std::fs::write(&copy, contents).map(|()| copy)
@@ -171,7 +176,7 @@ impl Sources<'_> {
             .entry("KELSON_DEFAULT_DATA_DIR".to_owned())
             .or_insert_with(|| DEFAULT_DATA_DIR.to_owned());
         let (_, arguments) = split_off_flag(&self.arguments(), "config-file");
-        Ok(Invocation {
+        Ok(ParserInput {
             arguments,
             environment: environment.into_iter().collect(),
             _config_file: copy,

@@ -11,7 +11,7 @@ use crate::cli::common::command::{Command, Takes};
 use crate::cli::common::flag::Flag;
 use crate::cli::common::output::CommandError;
 use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::{Layout, Member, MemberLocation, Scope};
+use crate::cli::deployment::cluster::desired::{DesiredMember, Layout, MemberLocation, Scope};
 use crate::cli::deployment::cluster::run::{Consent, Run};
 use crate::cli::deployment::cluster::world::{Goal, Intent, Restarts};
 use crate::cli::deployment::setup::trust_log::{self, Change};
@@ -226,11 +226,12 @@ fn push(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         }
         selected_names.push(name);
     }
-    let task =
-        |member: &Member| match selected_names.is_empty() || selected_names.contains(&member.name.as_str()) {
-            true => (Intent::Keep, Scope::Everything),
-            false => (Intent::Skip, Scope::Nothing),
-        };
+    let task = |member: &DesiredMember| match selected_names.is_empty()
+        || selected_names.contains(&member.name.as_str())
+    {
+        true => (Intent::Keep, Scope::Everything),
+        false => (Intent::Skip, Scope::Nothing),
+    };
     let restarts = if arguments.is_set("restart")? {
         Restarts::All
     } else {

@@ -16,7 +16,7 @@ use crate::cli::deployment::cluster::preflight;
 use crate::cli::deployment::cluster::run::Run;
 use crate::cli::deployment::cluster::world::{Goal, Intent};
 use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::names::Member;
+use crate::cli::deployment::setup::names::MemberAddress;
 use crate::cli::deployment::setup::server_names::{self, ServerNames};
 use crate::cli::deployment::setup::syntax_error;
 use crate::cli::deployment::setup::trust_log::{self, Change, Log};
@@ -101,7 +101,11 @@ fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     Run::new(cluster, Goal::default()).carry_out(directory, shared::consent(arguments)?)
 }
 
-fn create(arguments: &Arguments, directory: &mut Directory, member: &Member) -> Result<(), CommandError> {
+fn create(
+    arguments: &Arguments,
+    directory: &mut Directory,
+    member: &MemberAddress,
+) -> Result<(), CommandError> {
     let name = &member.name;
     if directory.has(&environment::path_of(name)) {
         return Err(anyhow!(
@@ -248,7 +252,7 @@ fn connect(
     name: &str,
     task: (Intent, Scope),
 ) -> anyhow::Result<Cluster> {
-    let task = |member: &desired::Member| {
+    let task = |member: &desired::DesiredMember| {
         if member.name == name {
             task
         } else {
@@ -259,10 +263,10 @@ fn connect(
 }
 
 /// Reads the second operand, which is `NAME` or `NAME=ADDRESS`.
-fn named_member(arguments: &Arguments) -> Result<(&str, Option<Member>), CommandError> {
+fn named_member(arguments: &Arguments) -> Result<(&str, Option<MemberAddress>), CommandError> {
     let operand = &arguments.operands[1];
     Ok(match operand.split_once('=') {
-        Some((name, _)) => (name, Some(Member::parse(operand).map_err(syntax_error)?)),
+        Some((name, _)) => (name, Some(MemberAddress::parse(operand).map_err(syntax_error)?)),
         None => (operand, None),
     })
 }

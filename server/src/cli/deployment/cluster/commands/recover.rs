@@ -16,7 +16,7 @@ use crate::cli::deployment::cluster::observe::Site;
 use crate::cli::deployment::cluster::run::Run;
 use crate::cli::deployment::cluster::world::{Data, Goal, Intent, Recovery};
 use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::names::Member;
+use crate::cli::deployment::setup::names::MemberAddress;
 use crate::cli::deployment::setup::{members, syntax_error};
 
 #[rustfmt::skip]
@@ -36,7 +36,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let moved_members = arguments.operands[1..]
         .iter()
-        .map(|operand| Member::parse(operand));
+        .map(|operand| MemberAddress::parse(operand));
     let moved_members = moved_members
         .collect::<Result<Vec<_>, _>>()
         .map_err(syntax_error)?;
@@ -46,16 +46,17 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut directory = shared::open(arguments)?;
     let previous_record = Record::read(directory.root())?;
     let (locations, notes) = plan_moves(&mut directory, &moved_members)?;
-    let task = |member: &desired::Member| match moved_members.iter().any(|moved| moved.name == member.name) {
-        true => (Intent::Join, Scope::Address),
-        false => shared::task_in_recovery(member, &excluded_members),
-    };
+    let task =
+        |member: &desired::DesiredMember| match moved_members.iter().any(|moved| moved.name == member.name) {
+            true => (Intent::Join, Scope::Address),
+            false => shared::task_in_recovery(member, &excluded_members),
+        };
     let mut cluster = shared::connect_for_recovery(arguments, &mut directory, locations, task)?;
     let record = match previous_record.filter(|record| !record.is_superseded(&cluster.world())) {
         // An interrupted `recover` is resumed. Starting over could force a second survivor, and so create two
         // clusters.
         Some(record) if record.restore.is_none() => Record {
-            transfer: None,
+            migration: None,
             ..record
         },
         // After half of a restore, the machines have logs of two clusters, for which the run refuses.
@@ -110,7 +111,7 @@ fn note_survivor(cluster: &mut Cluster, record: &Record) {
 /// The former machines are observed too, because a quorum may still serve there.
 fn plan_moves(
     directory: &mut Directory,
-    moved_members: &[Member],
+    moved_members: &[MemberAddress],
 ) -> anyhow::Result<(Vec<MemberLocation>, Vec<String>)> {
     let original_locations = Layout::locations(directory)?;
     let present_members = members::with_addresses(directory)?;

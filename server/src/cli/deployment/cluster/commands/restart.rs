@@ -10,7 +10,7 @@ use crate::cli::common::command::{Command, Takes};
 use crate::cli::common::flag::Flag;
 use crate::cli::common::output::CommandError;
 use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::{Layout, Member, Scope};
+use crate::cli::deployment::cluster::desired::{DesiredMember, Layout, Scope};
 use crate::cli::deployment::cluster::remote::facts::own_boot_id;
 use crate::cli::deployment::cluster::run::Run;
 use crate::cli::deployment::cluster::world::{Goal, Intent, Restarts};
@@ -40,7 +40,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     {
         return Err(anyhow!("{name:?} is not a member in cluster.env").into());
     }
-    let task = |member: &Member| {
+    let task = |member: &DesiredMember| {
         let is_named = names.is_empty() || names.contains(&member.name);
         (if is_named { Intent::Keep } else { Intent::Skip }, Scope::Nothing)
     };

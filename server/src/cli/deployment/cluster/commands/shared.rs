@@ -8,7 +8,9 @@ use crate::cli::common::output::CommandError;
 use crate::cli::deployment::cluster::act::Cluster;
 use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
 use crate::cli::deployment::cluster::desired::record::Record;
-use crate::cli::deployment::cluster::desired::{self, Credentials, Layout, Member, MemberLocation, Scope};
+use crate::cli::deployment::cluster::desired::{
+    self, Credentials, DesiredMember, Layout, MemberLocation, Scope,
+};
 use crate::cli::deployment::cluster::run::Consent;
 use crate::cli::deployment::cluster::world::Intent;
 use crate::cli::deployment::setup::cluster_env::ClusterEnv;
@@ -79,7 +81,7 @@ pub(super) fn connect(
     arguments: &Arguments,
     directory: &mut Directory,
     locations: Vec<MemberLocation>,
-    task: impl Fn(&Member) -> (Intent, Scope),
+    task: impl Fn(&DesiredMember) -> (Intent, Scope),
 ) -> anyhow::Result<Cluster> {
     let record = Record::read(directory.root())?;
     let mut cluster = connect_for_recovery(arguments, directory, locations, task)?;
@@ -103,7 +105,7 @@ pub(super) fn connect_for_recovery(
     arguments: &Arguments,
     directory: &mut Directory,
     locations: Vec<MemberLocation>,
-    task: impl Fn(&Member) -> (Intent, Scope),
+    task: impl Fn(&DesiredMember) -> (Intent, Scope),
 ) -> anyhow::Result<Cluster> {
     scripts::plan_update(directory);
     // The peers must be collected before `plan_initial_cluster_update` drops former members from the
@@ -147,8 +149,8 @@ pub(super) fn connect_for_recovery(
     cluster
         .repairs
         .extend(renewed_file.map(|file| format!("{file} has expired, and is renewed in the directory.")));
-    if let Some(transfer) = Record::read(directory.root())?.and_then(|record| record.transfer) {
-        transfer.check_finished(&cluster.world())?;
+    if let Some(migration) = Record::read(directory.root())?.and_then(|record| record.migration) {
+        migration.check_finished(&cluster.world())?;
     }
     Ok(cluster)
 }
@@ -188,7 +190,7 @@ pub(super) fn excluded_members(arguments: &Arguments) -> Result<Vec<String>, Com
 
 /// Returns the task of `member` in a recovery. All members but `excluded_members` are to join the recovered
 /// cluster.
-pub(super) fn task_in_recovery(member: &Member, excluded_members: &[String]) -> (Intent, Scope) {
+pub(super) fn task_in_recovery(member: &DesiredMember, excluded_members: &[String]) -> (Intent, Scope) {
     match excluded_members.contains(&member.name) {
         true => (Intent::Skip, Scope::Nothing),
         false => (Intent::Join, Scope::Members),

@@ -1,4 +1,4 @@
-//! [`Member`]: one member's files and settings, validated by the code with which that member will read them.
+//! [`DesiredMember`]: one member's files and settings, validated by the code with which that member will read them.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub(crate) struct ClientUrls {
 
 /// One member, as the directory describes it. It has no `Debug`, because it holds keys.
 #[derive(Clone)]
-pub(crate) struct Member {
+pub(crate) struct DesiredMember {
     pub name: String,
     /// Where ssh reaches its machine. An IPv6 address has no brackets.
     pub address: String,
@@ -72,7 +72,7 @@ pub(crate) struct Member {
     pub contradictions: Vec<Contradiction>,
 }
 
-impl Member {
+impl DesiredMember {
     pub(super) fn read(directory: &Directory, location: &MemberLocation) -> anyhow::Result<Self> {
         let show = |file: &str| directory.show(&format!("{}/{file}", location.path));
         let mut files = settings::read_files(directory, &location.path)?;

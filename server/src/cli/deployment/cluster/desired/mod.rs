@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, anyhow, bail};
 
 pub(super) use self::credentials::Credentials;
-pub(super) use self::member::{ClientUrls, Member, checked_address};
+pub(super) use self::member::{ClientUrls, DesiredMember, checked_address};
 pub(super) use self::scope::Scope;
 use super::world::Role;
 use crate::base::escape::shell_word;
@@ -65,7 +65,7 @@ pub(super) struct Layout {
     pub ssh_user: String,
     /// The locations of [`Self::members`].
     pub locations: Vec<MemberLocation>,
-    pub members: Vec<Member>,
+    pub members: Vec<DesiredMember>,
 }
 
 impl Layout {
@@ -94,7 +94,9 @@ impl Layout {
         let ssh_user = ClusterEnv::read(directory)?.ssh_user;
         check_login(&ssh_user)
             .with_context(|| format!("invalid SSH_USER in {}", directory.show(cluster_env::FILE)))?;
-        let members = locations.iter().map(|location| Member::read(directory, location));
+        let members = locations
+            .iter()
+            .map(|location| DesiredMember::read(directory, location));
         let members = members.collect::<Result<Vec<_>, _>>()?;
         check_workstation_keys(directory, &locations, &members)?;
         let root = directory.show("");
@@ -113,7 +115,7 @@ impl Layout {
     }
 
     /// Returns the members, without those that were removed.
-    pub(super) fn present(&self) -> impl Iterator<Item = &Member> + Clone {
+    pub(super) fn present(&self) -> impl Iterator<Item = &DesiredMember> + Clone {
         let members = self.locations.iter().zip(&self.members);
         members
             .filter(|(location, _)| !location.is_removed)
@@ -150,7 +152,7 @@ impl Layout {
 }
 
 /// Returns the `--initial-cluster` of `members`.
-pub(super) fn initial_cluster<'a>(members: impl Iterator<Item = &'a Member>) -> String {
+pub(super) fn initial_cluster<'a>(members: impl Iterator<Item = &'a DesiredMember>) -> String {
     let entries = members.flat_map(|member| {
         member
             .peer_urls
@@ -197,7 +199,7 @@ pub(super) fn warn_of_unreadable_keys(directory: &Directory) {
 fn check_workstation_keys(
     directory: &Directory,
     locations: &[MemberLocation],
-    members: &[Member],
+    members: &[DesiredMember],
 ) -> anyhow::Result<()> {
     for key in WORKSTATION_KEYS {
         // The key may be kept elsewhere. `warn_of_unreadable_keys` reports any other failure.

@@ -48,21 +48,21 @@ pub(crate) struct Record {
     /// empty for a machine without data. Release 0.8.0 does not write it.
     #[serde(default)]
     pub former_data: BTreeMap<String, String>,
-    /// Set for `adopt` and `leave`, which use no other field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub transfer: Option<TransferRecord>,
+    /// Set for `adopt` and `leave`, which use no other field. Earlier releases read and write it as `transfer`.
+    #[serde(rename = "transfer", default, skip_serializing_if = "Option::is_none")]
+    pub migration: Option<MigrationRecord>,
 }
 
-/// An unfinished transfer between etcd and Kelson.
+/// An unfinished migration between etcd and Kelson.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) struct TransferRecord {
+pub(crate) struct MigrationRecord {
     /// The server that the run has last been going to.
     pub goal: Server,
     /// The cluster id and the hash that etcd had before the move.
     pub etcd_hash: Option<(u64, Hash)>,
 }
 
-impl TransferRecord {
+impl MigrationRecord {
     /// Refuses another command while no member serves, because that could start Kelson on converted data, or
     /// replace data that is intact.
     pub(crate) fn check_finished(self, world: &World) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 //! A command changes only what it names. Otherwise an upgrade or a rescue would also put into effect whatever
 //! else the copy of the directory has, which may be outdated or half edited.
 
-use super::Member;
+use super::DesiredMember;
 use crate::cli::deployment::setup::environment::{INITIAL_CLUSTER, URL_SETTINGS};
 use crate::cli::deployment::setup::members::OWN_FILES;
 use crate::cli::deployment::setup::trust_log::Change;
@@ -42,7 +42,7 @@ impl Scope {
     }
 
     /// Whether the file at `path` in the directory of `member` is delivered as a whole.
-    pub(crate) fn has_file(self, member: &Member, path: &str) -> bool {
+    pub(crate) fn has_file(self, member: &DesiredMember, path: &str) -> bool {
         match self {
             Self::Everything => true,
             Self::Address => member.own_files().any(|own| own == path),
@@ -57,7 +57,7 @@ impl Scope {
 
     /// Whether the delivery to `member` includes the subject of `change`. A machine's log must get no other
     /// line, or it would show a change that the machine lacks.
-    pub(crate) fn has_change(self, member: &Member, change: Change<'_>) -> bool {
+    pub(crate) fn has_change(self, member: &DesiredMember, change: Change<'_>) -> bool {
         match change {
             Change::Set { variable } => self.has_variable(variable),
             Change::Replaced { file } | Change::Renewed { file, .. } => self.has_file(member, file),

@@ -19,7 +19,7 @@ pub(crate) struct Report {
 }
 
 /// Checks the move to Kelson.
-pub(crate) fn of_move(fleet: &mut Fleet) -> Report {
+pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
     let mut report = survey(fleet, Request::CheckMove, |_| true);
     let findings = &mut report.findings;
     for Site { address, state, .. } in &fleet.strays {

@@ -164,7 +164,7 @@ impl Site {
     }
 
     /// Whether the machine has an etcd that no move has touched.
-    fn has_unmoved_etcd(&self) -> bool {
+    fn has_unmigrated_etcd(&self) -> bool {
         self.state
             .as_ref()
             .is_ok_and(|state| state.trace == Trace::None && state.in_charge == Some(Server::Etcd))
@@ -238,7 +238,7 @@ fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
     let is_adopted = sites.iter().any(Site::is_on_kelson);
     let mut informed_sites: Vec<_> = sites
         .iter_mut()
-        .filter(|site| !(is_adopted && site.has_unmoved_etcd()))
+        .filter(|site| !(is_adopted && site.has_unmigrated_etcd()))
         .collect();
     if informed_sites.iter().any(|site| serves(site)) {
         informed_sites.retain(|site| serves(site));
@@ -280,7 +280,7 @@ fn exclude_rebuilt_machines(sites: &mut [Site]) {
     if !sites.iter().any(Site::is_on_kelson) {
         return;
     }
-    for site in sites.iter_mut().filter(|site| site.has_unmoved_etcd()) {
+    for site in sites.iter_mut().filter(|site| site.has_unmigrated_etcd()) {
         site.agent = Err(CAUSE.to_owned());
         site.state = Err(CAUSE.to_owned());
     }
@@ -312,7 +312,8 @@ impl Fleet {
         for member in &members {
             let host = host_of(member).unwrap_or_default();
             let is_silent_host = |site: &Site| site.state.is_err() && site.address == host;
-            let is_rebuilt = |site: &Site| is_adopted && site.has_unmoved_etcd() && site.has_url_of(member);
+            let is_rebuilt =
+                |site: &Site| is_adopted && site.has_unmigrated_etcd() && site.has_url_of(member);
             let position = strays.iter().position(|site| site.runs(member)).or_else(|| {
                 strays
                     .iter()
@@ -405,9 +406,9 @@ impl Fleet {
     }
 
     /// Whether no move has touched any of the machines that have responded.
-    pub(crate) fn has_only_unmoved_etcd(&self) -> bool {
+    pub(crate) fn has_only_unmigrated_etcd(&self) -> bool {
         let mut responding = self.sites.iter().filter(|site| site.state.is_ok()).peekable();
-        responding.peek().is_some() && responding.all(Site::has_unmoved_etcd)
+        responding.peek().is_some() && responding.all(Site::has_unmigrated_etcd)
     }
 
     /// Whether the kubelet runs the members.

@@ -1,4 +1,4 @@
-//! Transfers a whole cluster from etcd to Kelson, or back, for `kelson cluster adopt` and `leave`.
+//! Migrates a whole cluster from etcd to Kelson, or back, for `kelson cluster adopt` and `leave`.
 //!
 //! A run is one loop: observe all machines, decide one step, and take it on several machines at once. The
 //! undo of a failed adoption and `leave` are the same rules. `docs/internals/cluster-commands.md` explains

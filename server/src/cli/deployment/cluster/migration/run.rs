@@ -1,4 +1,4 @@
-//! [`Transfer`]: observes, decides and acts until a cluster runs the server of its goal, or cannot.
+//! [`Migration`]: observes, decides and acts until a cluster runs the server of its goal, or cannot.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +15,7 @@ use super::fleet::{Fleet, Site, api_server_advice};
 use super::{api_servers, checks, interruption};
 use crate::backup::file::SnapshotFile;
 use crate::cli::common::progress::{self, Counted};
-use crate::cli::deployment::cluster::desired::record::{Record, TransferRecord};
+use crate::cli::deployment::cluster::desired::record::{MigrationRecord, Record};
 use crate::cli::deployment::cluster::remote::agent::RunningShadow;
 use crate::cli::deployment::cluster::remote::pause;
 use crate::cli::deployment::cluster::run::tell;
@@ -46,7 +46,7 @@ pub(crate) enum Ending {
 }
 
 /// One run.
-pub(crate) struct Transfer {
+pub(crate) struct Migration {
     pub fleet: Fleet,
     pub memory: Memory,
     /// The cluster's directory. It does not exist if the command line has only named machines.
@@ -88,14 +88,14 @@ fn with_reminders<T>(work: impl FnOnce() -> T) -> T {
     })
 }
 
-impl Transfer {
+impl Migration {
     /// Begins a run towards `goal`. `record` is that of an unfinished one in the directory `root`.
     pub(crate) fn new(
         fleet: Fleet,
         goal: Server,
         root: PathBuf,
         command: String,
-        record: Option<TransferRecord>,
+        record: Option<MigrationRecord>,
     ) -> Self {
         Self {
             memory: Memory::new(goal, &fleet.world(), record.map(|record| record.goal)),
@@ -114,7 +114,7 @@ impl Transfer {
     /// Notes the run in the directory, if there is one, so that the other commands name it.
     pub(crate) fn write_record(&self) -> anyhow::Result<()> {
         let record = Record {
-            transfer: Some(TransferRecord {
+            migration: Some(MigrationRecord {
                 goal: self.memory.goal,
                 etcd_hash: self.reference,
             }),
@@ -449,7 +449,7 @@ impl Transfer {
 
     /// Makes the checks again, notes etcd's hash, and stops the shadows.
     fn check_again(&mut self) -> anyhow::Result<()> {
-        let report = checks::of_move(&mut self.fleet);
+        let report = checks::before_migration(&mut self.fleet);
         if !report.findings.problems.is_empty() {
             bail!(
                 "the checks no longer pass: {}",

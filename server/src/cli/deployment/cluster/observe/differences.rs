@@ -5,7 +5,7 @@ use super::health::RunningKey;
 use super::ownership::has_own_settings;
 use super::target::FORCE;
 use super::validity;
-use crate::cli::deployment::cluster::desired::{Member, Scope};
+use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::cluster::remote::machine::Delivery;
 use crate::cli::deployment::cluster::world::{ANOTHER_BINARY, Data, THE_BINARY};
@@ -43,7 +43,7 @@ pub(super) enum BinaryState {
 
 /// The three states of one member.
 pub(super) struct Differences<'a> {
-    pub member: &'a Member,
+    pub member: &'a DesiredMember,
     pub facts: &'a Facts,
     pub running_key: &'a RunningKey,
     pub binary: BinaryState,

@@ -1,7 +1,7 @@
 //! [`Health`]: what a member's answer shows about it. No I/O.
 
 use crate::base::problem_kind::ProblemKind;
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::remote::api::Answer;
 use crate::cli::deployment::cluster::world::{Condition, Entry, Identity, Suffrage, View};
 use crate::cli::deployment::setup::data_keys;
@@ -55,7 +55,7 @@ pub(super) enum Work {
 
 impl Health {
     /// Interprets the `answer` that came from the URL of the running `member`.
-    pub(super) fn of(member: &Member, answer: Answer) -> Self {
+    pub(super) fn of(member: &DesiredMember, answer: Answer) -> Self {
         let without_report = |condition, work| Self {
             condition,
             view: None,
@@ -158,7 +158,7 @@ impl Health {
     }
 }
 
-fn entry(member: &report::Member) -> Entry {
+fn entry(member: &report::DesiredMember) -> Entry {
     Entry {
         id: member.id.clone(),
         name: member.name.clone(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::cluster::world::{Data, Entry, Suffrage};
 use crate::cli::deployment::setup::digest::sha256_hex;
@@ -11,8 +11,10 @@ use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
 use crate::cli::deployment::setup::settings::ETCD_UNIT_FILE;
 
 /// Returns the cluster ids in the data of the machines that have this cluster's settings.
-pub(super) fn own_clusters<'a>(machines: impl Iterator<Item = (&'a Member, &'a Facts)>) -> BTreeSet<String> {
-    let cluster_id = |(member, facts): (&Member, &Facts)| match &facts.data {
+pub(super) fn own_clusters<'a>(
+    machines: impl Iterator<Item = (&'a DesiredMember, &'a Facts)>,
+) -> BTreeSet<String> {
+    let cluster_id = |(member, facts): (&DesiredMember, &Facts)| match &facts.data {
         Data::Of(identity) if has_own_settings(member, facts) => Some(identity.cluster_id.clone()),
         _ => None,
     };
@@ -24,7 +26,7 @@ pub(super) fn own_clusters<'a>(machines: impl Iterator<Item = (&'a Member, &'a F
 ///
 /// No remedy deletes data, because the machine may hold the only copy.
 pub(super) fn foreign(
-    member: &Member,
+    member: &DesiredMember,
     facts: &Facts,
     own_clusters: &BTreeSet<String>,
     directory: &str,
@@ -83,7 +85,7 @@ pub(super) fn foreign(
 
 /// Whether the machine has settings of `member` that are worth keeping, as opposed to none, those of a
 /// package, or those that another member has left. This holds only for a machine that is not [`foreign`].
-pub(super) fn is_installed(member: &Member, facts: &Facts) -> bool {
+pub(super) fn is_installed(member: &DesiredMember, facts: &Facts) -> bool {
     let has_data = facts.data != Data::None || facts.has_data_elsewhere;
     facts.settings.is_some()
         && facts.setting("ETCD_NAME").unwrap_or("default") == member.name
@@ -91,12 +93,16 @@ pub(super) fn is_installed(member: &Member, facts: &Facts) -> bool {
 }
 
 /// Whether the machine's settings record a start of the cluster that the directory does not know of.
-pub(super) fn records_founding(member: &Member, facts: &Facts) -> bool {
+pub(super) fn records_founding(member: &DesiredMember, facts: &Facts) -> bool {
     member.bootstraps && has_own_settings(member, facts) && facts.setting(CLUSTER_STATE) == Some("existing")
 }
 
 /// Returns the members that the machine's settings list, and whose peer URLs are not in `known_urls`.
-pub(super) fn unknown_peers(member: &Member, facts: &Facts, known_urls: &BTreeSet<String>) -> Vec<Entry> {
+pub(super) fn unknown_peers(
+    member: &DesiredMember,
+    facts: &Facts,
+    known_urls: &BTreeSet<String>,
+) -> Vec<Entry> {
     let peers = match &facts.settings {
         Some(settings) if has_own_settings(member, facts) => listed_peers(settings),
         _ => return Vec::new(),
@@ -119,7 +125,7 @@ pub(super) fn unknown_peers(member: &Member, facts: &Facts, known_urls: &BTreeSe
 /// A directory from `pull` has a random id for that, because many clusters share a token or a CA. In any
 /// other directory, the same peer CA or the same token counts. By the CA alone, every machine would look
 /// foreign during a rotation.
-pub(super) fn has_own_settings(member: &Member, facts: &Facts) -> bool {
+pub(super) fn has_own_settings(member: &DesiredMember, facts: &Facts) -> bool {
     let has_same = |file: &str| {
         member
             .files

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use super::target::is_flag_of_unit;
 use super::validity::installed_certificate;
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::digest::sha256_hex;
@@ -33,10 +33,10 @@ pub(super) enum Recreation {
 
 /// Returns the re-created member `wanted`, on a machine that keeps its own `kept_files`.
 pub(super) fn member(
-    wanted: &Member,
+    wanted: &DesiredMember,
     facts: &Facts,
     kept_files: &BTreeSet<String>,
-) -> anyhow::Result<Member> {
+) -> anyhow::Result<DesiredMember> {
     let mut files = wanted.files.clone();
     files.retain(|path, _| !kept_files.contains(path));
     for (name, value) in &wanted.variables {
@@ -55,7 +55,7 @@ pub(super) fn member(
 ///
 /// If Kelson does not issue a cluster's certificates, another tool may renew them on the machines. No log
 /// shows that, and the directory's copies are then as old as the last `pull`.
-pub(super) fn kept_files(wanted: &Member, facts: &Facts, all_facts: &[&Facts]) -> BTreeSet<String> {
+pub(super) fn kept_files(wanted: &DesiredMember, facts: &Facts, all_facts: &[&Facts]) -> BTreeSet<String> {
     let name_of = |path: &String| delivered_path(Path::new(path));
     let mut kept_files = BTreeSet::new();
     let mut has_new_certificate = false;

@@ -1,6 +1,6 @@
 //! [`Revocations`]: finds the members that still accept a revoked client. No I/O.
 
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::revocation;
@@ -17,7 +17,7 @@ pub(super) struct Revocations {
 impl Revocations {
     /// Returns a revoked client that the machine with `facts` accepts. `wanted` is its member in the
     /// directory.
-    pub(super) fn accepted_client(&self, wanted: &Member, facts: &Facts) -> Option<String> {
+    pub(super) fn accepted_client(&self, wanted: &DesiredMember, facts: &Facts) -> Option<String> {
         let mut all = self.in_directory.clone();
         all.merge(&self.on_machines);
         // A member that was started without the setting reads no list until its next start.

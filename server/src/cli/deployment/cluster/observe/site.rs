@@ -13,7 +13,7 @@ use super::recreation::{self, Recreation};
 use super::revocations::Revocations;
 use super::{ownership, start, target};
 use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
-use crate::cli::deployment::cluster::desired::{ClientUrls, Member, Scope};
+use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember, Scope};
 use crate::cli::deployment::cluster::remote::api::Api;
 use crate::cli::deployment::cluster::remote::facts::{Facts, own_boot_id};
 use crate::cli::deployment::cluster::remote::machine::{Delivery, Remote};
@@ -50,9 +50,9 @@ impl From<anyhow::Error> for Unreachable {
 /// One member's machine.
 pub(crate) struct Site {
     /// The member as the directory has it.
-    pub wanted: Member,
+    pub wanted: DesiredMember,
     /// The member as the machine is to run it, with only the part of `wanted` that `scope` covers.
-    pub member: Member,
+    pub member: DesiredMember,
     pub intent: Intent,
     /// What the machine gets. After the first observation, it changes only when the member is re-created.
     pub scope: Scope,
@@ -74,7 +74,7 @@ pub(crate) struct Site {
     pub(super) kept_files: BTreeSet<String>,
     recreation: Recreation,
     /// The member that the machine is to run once it is re-created, while that has not begun.
-    successor: Option<anyhow::Result<Member>>,
+    successor: Option<anyhow::Result<DesiredMember>>,
     /// The facts about the places that `successor` uses, if those are not the places of `member`.
     successor_facts: Option<Facts>,
     is_observed: bool,
@@ -92,7 +92,12 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    pub(crate) fn new(wanted: Member, intent: Intent, scope: Scope, remote: anyhow::Result<Remote>) -> Self {
+    pub(crate) fn new(
+        wanted: DesiredMember,
+        intent: Intent,
+        scope: Scope,
+        remote: anyhow::Result<Remote>,
+    ) -> Self {
         Self {
             member: wanted.clone(),
             wanted,
@@ -122,7 +127,7 @@ impl Site {
     }
 
     /// Takes `wanted` as the member that the directory has.
-    pub(crate) fn set_wanted(&mut self, wanted: Member) {
+    pub(crate) fn set_wanted(&mut self, wanted: DesiredMember) {
         self.wanted = wanted;
         self.update_target();
     }
@@ -164,7 +169,7 @@ impl Site {
     /// Calls `operation` with the machine. The error names the member.
     pub(crate) fn on_machine<T>(
         &mut self,
-        operation: impl FnOnce(&mut Remote, &Member) -> anyhow::Result<T>,
+        operation: impl FnOnce(&mut Remote, &DesiredMember) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let result = match &mut self.remote {
             Ok(remote) => operation(remote, &self.member),
@@ -184,7 +189,7 @@ impl Site {
     /// Returns the URL of the member's report, unless that would lead the workstation to its own loopback
     /// interface, on which another member may listen.
     fn direct_route(&self) -> Option<&Url> {
-        let Member { urls, address, .. } = &self.member;
+        let DesiredMember { urls, address, .. } = &self.member;
         let is_workstation = || {
             address == "localhost"
                 || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
@@ -321,7 +326,7 @@ impl Site {
     /// Reads the facts, and derives the member that the machine is to run. The places to examine depend on
     /// that member, so the facts are read once more if those have changed.
     fn read_facts(&mut self, directory: &str) -> anyhow::Result<()> {
-        let places = |member: &Member| {
+        let places = |member: &DesiredMember| {
             let listeners = [&member.peer_listeners[..], &member.client_listeners].concat();
             (
                 member.data_dir.clone(),
@@ -444,7 +449,7 @@ impl Site {
             false => Ok(self.wanted.clone()),
         };
         self.invalid_settings = target.as_ref().err().map(|error| format!("{error:#}"));
-        self.member = target.unwrap_or_else(|_| Member {
+        self.member = target.unwrap_or_else(|_| DesiredMember {
             variables: self.facts.settings.clone().unwrap_or_default(),
             files: BTreeMap::new(),
             key_file: None,

@@ -1,13 +1,13 @@
 //! Finds what would keep a member from serving after a start. No I/O.
 
 use super::validity;
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 
 /// Returns why `member` could not start on its machine, with the remedy. `directory` is the cluster's
 /// directory as a word of a command line.
-pub(super) fn obstacle(member: &Member, facts: &Facts, directory: &str) -> Option<String> {
+pub(super) fn obstacle(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     ignored_settings(facts)
         .or_else(|| missing_files(member, facts, directory))
         .or_else(|| validity::obstacle_to_start(member, facts, directory))
@@ -23,7 +23,7 @@ fn ignored_settings(facts: &Facts) -> Option<String> {
     })
 }
 
-fn missing_files(member: &Member, facts: &Facts, directory: &str) -> Option<String> {
+fn missing_files(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     let is_missing = |path: &&str| member.file_at(path).is_none() && !facts.needed_files.contains_key(*path);
     let paths: Vec<_> = member
         .needed_files
@@ -34,7 +34,7 @@ fn missing_files(member: &Member, facts: &Facts, directory: &str) -> Option<Stri
     if paths.is_empty() {
         return None;
     }
-    let Member { name, peer_urls, .. } = member;
+    let DesiredMember { name, peer_urls, .. } = member;
     let mut text = format!(
         "its settings name {}, which neither the directory nor its machine has. Put a file below {CONFIG_DIRECTORY} into \
          {directory}/{name}, and any other onto the machine, where the service's user must be able to read it",
@@ -55,7 +55,7 @@ fn missing_files(member: &Member, facts: &Facts, directory: &str) -> Option<Stri
     Some(text)
 }
 
-fn taken_port(member: &Member, facts: &Facts) -> Option<String> {
+fn taken_port(member: &DesiredMember, facts: &Facts) -> Option<String> {
     let mut addresses = member.client_listeners.iter().chain(&member.peer_listeners);
     let address =
         addresses.find(|address| facts.listeners.iter().any(|listener| listener.takes(**address)))?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use crate::cli::deployment::cluster::desired::{Member, Scope};
+use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
 use crate::cli::deployment::setup::env_file::{changed_names, parse_leniently};
@@ -21,11 +21,11 @@ pub(crate) const FORCE: &str = "ETCD_FORCE_NEW_CLUSTER";
 /// Returns the member for a machine that has the settings of `wanted` from an earlier run. Its files are
 /// those that the machine is to get or has already. `named_variables` are delivered beyond `scope`.
 pub(super) fn of(
-    wanted: &Member,
+    wanted: &DesiredMember,
     facts: &Facts,
     scope: Scope,
     named_variables: &[&str],
-) -> anyhow::Result<Member> {
+) -> anyhow::Result<DesiredMember> {
     if scope == Scope::Everything {
         return wanted.with_files(&wanted.files, &facts.unit);
     }
@@ -83,7 +83,7 @@ pub(super) fn of(
 
 /// Whether the machine gets the directory's revocation list, whatever the scope is. Otherwise a command could
 /// start a member that was down during a revocation, and let the revoked client back in.
-fn gets_revocations(wanted: &Member, facts: &Facts) -> bool {
+fn gets_revocations(wanted: &DesiredMember, facts: &Facts) -> bool {
     let (variable, path) = revocation::SETTING;
     let mut contradictions = wanted.contradictions.iter();
     wanted.log().extends_revocations_of(&facts.trust_log)
@@ -108,7 +108,7 @@ pub(super) fn is_flag_of_unit(facts: &Facts, name: &str) -> bool {
 
 /// Returns the machine's `kelson.env` with the variables of `wanted` that are delivered.
 fn settings(
-    wanted: &Member,
+    wanted: &DesiredMember,
     facts: &Facts,
     scope: Scope,
     named_variables: &[&str],

@@ -8,7 +8,7 @@ use super::progress::{Failure, Progress};
 use super::revocations::Revocations;
 use super::undone::Comparison;
 use super::{ownership, recreation, start, target, validity};
-use crate::cli::deployment::cluster::desired::{self, Credentials, Layout, Member, Scope};
+use crate::cli::deployment::cluster::desired::{self, Credentials, DesiredMember, Layout, Scope};
 use crate::cli::deployment::cluster::preflight;
 use crate::cli::deployment::cluster::remote::facts::{Facts, Listener};
 use crate::cli::deployment::cluster::world::{Condition, Data, Entry, Identity, Suffrage, View};
@@ -31,7 +31,7 @@ fn new_directory() -> tempfile::TempDir {
     scratch
 }
 
-fn read_member(root: &std::path::Path) -> anyhow::Result<Member> {
+fn read_member(root: &std::path::Path) -> anyhow::Result<DesiredMember> {
     let directory = Directory::open(root)?;
     Ok(Layout::read(&directory, Layout::locations(&directory)?)?
         .members
@@ -39,12 +39,12 @@ fn read_member(root: &std::path::Path) -> anyhow::Result<Member> {
 }
 
 /// Returns the member of a new directory.
-fn member() -> Member {
+fn member() -> DesiredMember {
     read_member(new_directory().path()).unwrap()
 }
 
 /// Returns the facts of a machine on which `member` runs as it is.
-fn running(member: &Member) -> Facts {
+fn running(member: &DesiredMember) -> Facts {
     Facts {
         is_running: true,
         environment: Some(member.variables.clone()),
@@ -70,7 +70,7 @@ fn running(member: &Member) -> Facts {
     }
 }
 
-fn differences<'a>(member: &'a Member, facts: &'a Facts) -> Differences<'a> {
+fn differences<'a>(member: &'a DesiredMember, facts: &'a Facts) -> Differences<'a> {
     Differences {
         member,
         facts,
@@ -80,7 +80,7 @@ fn differences<'a>(member: &'a Member, facts: &'a Facts) -> Differences<'a> {
     }
 }
 
-fn set(member: &mut Member, name: &str, value: &str) {
+fn set(member: &mut DesiredMember, name: &str, value: &str) {
     member.variables.insert(name.to_owned(), value.to_owned());
 }
 
@@ -137,8 +137,9 @@ fn no_secret_is_shown() {
 #[test]
 fn a_package_and_a_moved_directory_are_obstacles() {
     let mut member = member();
-    let obstacle =
-        |member: &Member, facts: &Facts| differences(member, facts).obstacle("DIR").unwrap_or_default();
+    let obstacle = |member: &DesiredMember, facts: &Facts| {
+        differences(member, facts).obstacle("DIR").unwrap_or_default()
+    };
     let facts = Facts {
         binary: "/usr/bin/kelson".to_owned(),
         binary_stamp: Some(String::new()),
@@ -244,7 +245,7 @@ fn a_listed_peer_is_unknown_unless_the_directory_has_had_it() {
         .as_mut()
         .unwrap()
         .insert("ETCD_INITIAL_CLUSTER".to_owned(), list.to_owned());
-    let unknown = |member: &Member| {
+    let unknown = |member: &DesiredMember| {
         let directory = Directory::open(scratch.path()).unwrap();
         let known = desired::known_peers(&directory, &Layout::locations(&directory).unwrap()).unwrap();
         ownership::unknown_peers(member, &facts, &known)
@@ -299,7 +300,7 @@ fn copy_of(root: &std::path::Path) -> tempfile::TempDir {
     copy
 }
 
-fn undone_change(wanted: &Member, facts: &Facts, scope: Scope) -> Option<String> {
+fn undone_change(wanted: &DesiredMember, facts: &Facts, scope: Scope) -> Option<String> {
     Comparison {
         wanted,
         facts,
@@ -528,7 +529,7 @@ fn a_shared_token_proves_nothing_once_the_directory_has_an_id() {
 #[test]
 fn a_taken_port_and_a_missing_file_are_found_before_a_start() {
     let mut member = member();
-    let obstacle = |member: &Member, listener: &str| {
+    let obstacle = |member: &DesiredMember, listener: &str| {
         let facts = Facts {
             listeners: Listener::parse(listener).into_iter().collect(),
             ..Facts::default()
@@ -653,7 +654,7 @@ fn a_member_accepts_a_revoked_client_until_it_reads_a_list_with_that_client() {
     let older = read_member(scratch.path()).unwrap();
     run_certs(scratch.path(), "revoke app");
     let newer = read_member(scratch.path()).unwrap();
-    let accepts = |wanted: &Member, facts: &Facts| {
+    let accepts = |wanted: &DesiredMember, facts: &Facts| {
         let revocations = Revocations {
             in_directory: wanted.log().revocations(),
             on_machines: newer.log().revocations(),
@@ -713,7 +714,7 @@ fn a_certificate_is_judged_by_the_clock_of_its_machine() {
         .files
         .insert("server.crt".to_owned(), foreign_certificate(-100));
     let mut facts = running(&member);
-    let obstacle = |member: &Member, facts: &Facts| {
+    let obstacle = |member: &DesiredMember, facts: &Facts| {
         validity::obstacle_to_delivery(member, facts, "DIR").unwrap_or_default()
     };
     member
@@ -791,7 +792,7 @@ fn a_recreated_member_gets_no_variable_that_its_unit_passes_as_a_flag() {
 }
 
 /// Returns the member of a new directory, with the further settings `text`.
-fn member_with(text: &str) -> Member {
+fn member_with(text: &str) -> DesiredMember {
     let scratch = new_directory();
     append(&scratch, "m1/kelson.env", text);
     read_member(scratch.path()).unwrap()
@@ -812,7 +813,7 @@ fn a_member_with_the_default_peer_url_is_dialed_at_its_machine_and_gets_no_peer(
     );
     assert_eq!(member.urls.http.as_str(), "https://10.0.0.1:2379");
     assert_eq!(member.tunnel_targets.http.as_str(), "https://127.0.0.1:2379");
-    let refusal = |member: &Member, listed_url: &str, new_url: &str| {
+    let refusal = |member: &DesiredMember, listed_url: &str, new_url: &str| {
         let result = preflight::check_dialable(member, &[listed_url.to_owned()], new_url, "DIR");
         result.err().map(|error| error.to_string()).unwrap_or_default()
     };

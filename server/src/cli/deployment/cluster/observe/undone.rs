@@ -6,7 +6,7 @@
 use super::differences::may_show;
 use crate::base::escape::shell_word;
 use crate::base::key_text::bounded;
-use crate::cli::deployment::cluster::desired::{Member, Scope};
+use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::cluster::world::View;
 use crate::cli::deployment::setup::certificate::Certificate;
@@ -17,10 +17,10 @@ use crate::cli::deployment::setup::{data_keys, revocation};
 
 /// One machine with the settings of its member, and the directory's side of the comparison.
 pub(super) struct Comparison<'a> {
-    pub wanted: &'a Member,
+    pub wanted: &'a DesiredMember,
     pub facts: &'a Facts,
     /// The directory's members, without those that were removed.
-    pub members: &'a [&'a Member],
+    pub members: &'a [&'a DesiredMember],
     /// The reports of the members that serve.
     pub serving_views: &'a [&'a View],
     /// The hexadecimal serial number of the certificate with which the commands call the members.

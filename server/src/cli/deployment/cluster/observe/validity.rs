@@ -4,7 +4,7 @@
 
 use time::{Duration, OffsetDateTime};
 
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::setup::certificate::{self, Certificate};
 use crate::cli::deployment::setup::contradictions::expires_before;
@@ -15,7 +15,7 @@ const NOTABLE_SKEW: Duration = Duration::HOUR;
 
 /// Returns why the machine must not get the certificates of `member` in place of those that work. The member
 /// would load them within seconds. `directory` is the cluster directory as a word of a command line.
-pub(super) fn obstacle_to_delivery(member: &Member, facts: &Facts, directory: &str) -> Option<String> {
+pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     let now = facts.now();
     let of_own_certificate = |path: &String| {
         let delivered = Certificate::first_in(member.file_at(path)?)?;
@@ -70,7 +70,7 @@ pub(super) fn obstacle_to_delivery(member: &Member, facts: &Facts, directory: &s
 }
 
 /// Whether `delivered` would replace a newer certificate whose renewal is in the directory's own log.
-fn undoes_logged_renewal(member: &Member, delivered: &Certificate, installed: &Certificate) -> bool {
+fn undoes_logged_renewal(member: &DesiredMember, delivered: &Certificate, installed: &Certificate) -> bool {
     let installed_expiry = installed.expiry().unix_timestamp();
     let is_its_renewal =
         |change| matches!(change, Change::Renewed { expiry, .. } if expiry == installed_expiry);
@@ -80,7 +80,7 @@ fn undoes_logged_renewal(member: &Member, delivered: &Certificate, installed: &C
 }
 
 /// Returns why `member` could not start with the certificates that its machine is to have.
-pub(super) fn obstacle_to_start(member: &Member, facts: &Facts, directory: &str) -> Option<String> {
+pub(super) fn obstacle_to_start(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     member.key_pairs.iter().find_map(|(path, _)| {
         let delivered_certificate = member.file_at(path).and_then(Certificate::first_in);
         let certificate = delivered_certificate.or_else(|| installed_certificate(facts, path))?;

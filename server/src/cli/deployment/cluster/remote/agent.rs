@@ -1,5 +1,5 @@
 //! [`Agent`]: a temporary copy of the `kelson` binary on a machine, which does that machine's part of a
-//! transfer between etcd and Kelson.
+//! migration between etcd and Kelson.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

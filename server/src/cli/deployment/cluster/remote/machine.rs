@@ -17,7 +17,7 @@ use super::session::Session;
 use super::ssh::{self, Connection};
 use crate::base::escape::shell_word;
 use crate::cli::common::progress;
-use crate::cli::deployment::cluster::desired::{ClientUrls, Member};
+use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember};
 use crate::cli::deployment::cluster::world::{Data, LogPosition};
 use crate::cli::deployment::drop_ins;
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
@@ -110,7 +110,7 @@ impl Remote {
 
     /// Returns the state of the machine that is to run `member`. Its files are compared with those of
     /// `wanted`, which is that member in the directory.
-    pub(crate) fn facts(&mut self, member: &Member, wanted: &Member) -> anyhow::Result<Facts> {
+    pub(crate) fn facts(&mut self, member: &DesiredMember, wanted: &DesiredMember) -> anyhow::Result<Facts> {
         let listeners = member.peer_listeners.iter().chain(&member.client_listeners);
         let addresses: Vec<_> = listeners
             .map(|address| address.ip())
@@ -188,7 +188,7 @@ impl Remote {
     }
 
     /// Makes the machine accept connections on the peer port of `member`. Returns `None` if it cannot.
-    pub(crate) fn listen_for_peers(&mut self, member: &Member) -> anyhow::Result<Option<PortHolder>> {
+    pub(crate) fn listen_for_peers(&mut self, member: &DesiredMember) -> anyhow::Result<Option<PortHolder>> {
         let Some(address) = member
             .peer_listeners
             .iter()
@@ -202,7 +202,7 @@ impl Remote {
     }
 
     /// Has the machine open a TCP connection to `url`.
-    pub(crate) fn dial(&mut self, member: &Member, url: &Url) -> anyhow::Result<Dial> {
+    pub(crate) fn dial(&mut self, member: &DesiredMember, url: &Url) -> anyhow::Result<Dial> {
         Ok(
             match self.read(member, &call("dial", [url.host(), url.port()]))?.pop() {
                 None => Dial::Untried,
@@ -214,26 +214,26 @@ impl Remote {
     }
 
     /// Returns the SHA-256 of the file at `path`.
-    pub(crate) fn digest(&mut self, member: &Member, path: &str) -> anyhow::Result<String> {
+    pub(crate) fn digest(&mut self, member: &DesiredMember, path: &str) -> anyhow::Result<String> {
         let output = self.read(member, &call("sha256sum", [path]))?.concat();
         Ok(output.split(' ').next().unwrap_or_default().to_owned())
     }
 
     /// Returns the member's last log line, if the journal can be read and has one. The line only adds detail
     /// to the report of a failure, which an error here must not hide.
-    pub(crate) fn last_log_line(&mut self, member: &Member) -> Option<String> {
+    pub(crate) fn last_log_line(&mut self, member: &DesiredMember) -> Option<String> {
         self.read(member, "print_last_log_line").ok()?.pop()
     }
 
     /// Copies the binary at `path`, whose SHA-256 is `digest`, beside the installed one, and checks that it
     /// runs.
-    pub(crate) fn upload(&mut self, member: &Member, path: &Path, digest: &str) -> anyhow::Result<()> {
+    pub(crate) fn upload(&mut self, member: &DesiredMember, path: &Path, digest: &str) -> anyhow::Result<()> {
         self.change_with_file(member, &call("upload", [digest]), path)
             .map(drop)
     }
 
     /// Installs the service if the machine lacks it, and then `delivery`.
-    pub(crate) fn deliver(&mut self, member: &Member, delivery: &Delivery) -> anyhow::Result<()> {
+    pub(crate) fn deliver(&mut self, member: &DesiredMember, delivery: &Delivery) -> anyhow::Result<()> {
         let mut calls = Vec::new();
         // The rollback copy and the restart marker come first. Otherwise an interruption could leave changed
         // files without them.
@@ -268,12 +268,12 @@ impl Remote {
     }
 
     /// Stops the member if it runs, and starts it. It does not wait until the member serves.
-    pub(crate) fn start_member(&mut self, member: &Member) -> anyhow::Result<()> {
+    pub(crate) fn start_member(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, "start").map(drop)
     }
 
     /// Stops the member, and has its machine reboot. It fails only if the reboot has not been requested.
-    pub(crate) fn reboot(&mut self, member: &Member) -> anyhow::Result<()> {
+    pub(crate) fn reboot(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, "prepare_start")?;
         // A session that breaks off shows that the shutdown has begun.
         let refusal = self
@@ -288,38 +288,38 @@ impl Remote {
     }
 
     /// Starts the member unless systemd has done so, or is about to.
-    pub(crate) fn ensure_started(&mut self, member: &Member) -> anyhow::Result<()> {
+    pub(crate) fn ensure_started(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, "manage start --no-block kelson").map(drop)
     }
 
-    pub(crate) fn drop_former(&mut self, member: &Member) -> anyhow::Result<()> {
+    pub(crate) fn drop_former(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, "drop_former").map(drop)
     }
 
     /// Starts the member with its former settings and binary. `wanted` is that member in the directory.
-    pub(crate) fn roll_back(&mut self, member: &Member, wanted: &Member) -> anyhow::Result<()> {
+    pub(crate) fn roll_back(&mut self, member: &DesiredMember, wanted: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, &call("roll_back", [key_file(wanted)]))
             .map(drop)
     }
 
     /// Stops and disables the service.
-    pub(crate) fn halt(&mut self, member: &Member) -> anyhow::Result<()> {
+    pub(crate) fn halt(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, "halt").map(drop)
     }
 
     /// Stops and disables the service, and renames the data.
-    pub(crate) fn set_aside(&mut self, member: &Member) -> anyhow::Result<()> {
+    pub(crate) fn set_aside(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, "set_aside").map(drop)
     }
 
     /// Replaces the machine's `trust.log` with `text`, outside of a delivery.
-    pub(crate) fn write_log(&mut self, member: &Member, text: &str) -> anyhow::Result<()> {
+    pub(crate) fn write_log(&mut self, member: &DesiredMember, text: &str) -> anyhow::Result<()> {
         self.change(member, &call("write_log", [&*STANDARD.encode(text)]))
             .map(drop)
     }
 
     /// Returns the term and the index of a stopped member's last log entry.
-    pub(crate) fn log_end(&mut self, member: &Member) -> anyhow::Result<LogPosition> {
+    pub(crate) fn log_end(&mut self, member: &DesiredMember) -> anyhow::Result<LogPosition> {
         let summary = self
             .change(member, &with_settings(member, "print_log_summary"))?
             .join(" ");
@@ -327,7 +327,7 @@ impl Remote {
     }
 
     /// Starts the member once with `settings` in place of its `kelson.env`.
-    pub(crate) fn force(&mut self, member: &Member, settings: &str) -> anyhow::Result<()> {
+    pub(crate) fn force(&mut self, member: &DesiredMember, settings: &str) -> anyhow::Result<()> {
         self.change(member, &call("force", [&*STANDARD.encode(settings)]))
             .map(drop)
     }
@@ -335,7 +335,7 @@ impl Remote {
     /// Runs `kelson snapshot restore` with `flags` on the snapshot at `path`, and returns what that prints.
     pub(crate) fn restore(
         &mut self,
-        member: &Member,
+        member: &DesiredMember,
         path: &Path,
         flags: &[String],
     ) -> anyhow::Result<Vec<String>> {
@@ -343,7 +343,7 @@ impl Remote {
         self.change_with_file(member, &with_settings(member, &call), path)
     }
 
-    fn read(&mut self, member: &Member, calls: &str) -> anyhow::Result<Vec<String>> {
+    fn read(&mut self, member: &DesiredMember, calls: &str) -> anyhow::Result<Vec<String>> {
         self.start(member, calls, NO_EPILOGUE)?.finish(READ_TIMEOUT)
     }
 
@@ -353,11 +353,16 @@ impl Remote {
             .finish(READ_TIMEOUT)
     }
 
-    fn change(&mut self, member: &Member, calls: &str) -> anyhow::Result<Vec<String>> {
+    fn change(&mut self, member: &DesiredMember, calls: &str) -> anyhow::Result<Vec<String>> {
         self.start_step(member, calls)?.finish(Duration::MAX)
     }
 
-    fn change_with_file(&mut self, member: &Member, calls: &str, path: &Path) -> anyhow::Result<Vec<String>> {
+    fn change_with_file(
+        &mut self,
+        member: &DesiredMember,
+        calls: &str,
+        path: &Path,
+    ) -> anyhow::Result<Vec<String>> {
         let error_context = || format!("cannot read {}", path.display());
         let file = File::open(path).with_context(error_context)?;
         let report = progress::bar("sending", file.metadata().with_context(error_context)?.len());
@@ -373,12 +378,12 @@ impl Remote {
         session.finish(Duration::MAX)
     }
 
-    fn start_step(&mut self, member: &Member, calls: &str) -> anyhow::Result<Session> {
+    fn start_step(&mut self, member: &DesiredMember, calls: &str) -> anyhow::Result<Session> {
         assert!(self.lock.is_some(), "a step needs the lock");
         self.start(member, &format!("begin_step\n{calls}"), NO_EPILOGUE)
     }
 
-    fn start(&mut self, member: &Member, calls: &str, epilogue: &str) -> anyhow::Result<Session> {
+    fn start(&mut self, member: &DesiredMember, calls: &str, epilogue: &str) -> anyhow::Result<Session> {
         let directories = [member.data_dir.as_str(), &member.wal_dir];
         self.start_at(directories, member.has_instance, calls, epilogue)
     }
@@ -429,7 +434,7 @@ pub(super) fn call<'a>(function: &str, arguments: impl IntoIterator<Item = &'a s
 }
 
 /// Returns `call`, after a definition of `with_settings`, which runs a program with the member's variables.
-fn with_settings(member: &Member, call: &str) -> String {
+fn with_settings(member: &DesiredMember, call: &str) -> String {
     let assignments = member
         .flattened
         .iter()
@@ -441,7 +446,7 @@ fn with_settings(member: &Member, call: &str) -> String {
     )
 }
 
-fn key_file(member: &Member) -> &str {
+fn key_file(member: &DesiredMember) -> &str {
     member.key_file.as_deref().unwrap_or(data_keys::FILE)
 }
 

@@ -5,7 +5,7 @@ use anyhow::Context;
 use super::{Host, Runner};
 use crate::cli::deployment::host_migration::account::Account;
 use crate::cli::deployment::host_migration::inspection::{SETTINGS_TOPICS, inspect};
-use crate::cli::deployment::host_migration::invocation::Invocation;
+use crate::cli::deployment::host_migration::invocation::ServerInvocation;
 use crate::cli::deployment::host_migration::paths::{self, is_same};
 use crate::cli::deployment::host_migration::protocol::{Findings, Server, Survey};
 use crate::cli::deployment::host_migration::service::{self, Form, Service};
@@ -18,12 +18,12 @@ const SPARE_BYTES: u64 = 128 << 20;
 
 impl Host {
     /// Checks the move to Kelson, while etcd serves.
-    pub(crate) fn check_move(&self) -> anyhow::Result<Survey> {
+    pub(crate) fn check_migration(&self) -> anyhow::Result<Survey> {
         let etcd = self.etcd()?;
         let account = Account::of_process(etcd).context("etcd has exited")?;
         let mut survey = self.survey();
         let findings = &mut survey.findings;
-        let mut etcds_settings = Invocation::of_process(etcd);
+        let mut etcds_settings = ServerInvocation::of_process(etcd);
         etcds_settings.drop_what_etcd_ignores();
         match &self.runner {
             Runner::Service(service) => {

@@ -8,7 +8,7 @@ use kelson_storage::etcd::Database;
 use kelson_storage::etcd::wal::Follower;
 
 use super::{Host, Runner};
-use crate::cli::deployment::host_migration::invocation::Invocation;
+use crate::cli::deployment::host_migration::invocation::ServerInvocation;
 use crate::cli::deployment::host_migration::paths::{self, is_same};
 use crate::cli::deployment::host_migration::pod::Pod;
 use crate::cli::deployment::host_migration::process::Process;
@@ -60,8 +60,8 @@ fn without_record(
     unit: &Unit,
     is_kelson_in_charge: bool,
     is_etcd_in_charge: bool,
-) -> anyhow::Result<(PathBuf, Invocation)> {
-    let kelson_settings = Invocation::of_environment_file();
+) -> anyhow::Result<(PathBuf, ServerInvocation)> {
+    let kelson_settings = ServerInvocation::of_environment_file();
     let kelson_dir = kelson_settings.path("data-dir").unwrap_or_default();
     Ok(match UnitSettings::of(unit).complete() {
         Some(etcd_settings) if !is_kelson_in_charge && !paths::has_member(&kelson_dir) => {
@@ -80,7 +80,7 @@ fn without_record(
 /// Returns the directories with data that a leave has converted and that no etcd has used, unless the etcd
 /// with `running` directories has a copy of that data. An interrupted run may have started etcd elsewhere.
 fn unused_conversion(running: &Directories) -> Option<Directories> {
-    let kelson_settings = Invocation::of_environment_file();
+    let kelson_settings = ServerInvocation::of_environment_file();
     let data_dir = system::read_line(ORIGIN_FILE)
         .map(PathBuf::from)
         .or_else(|| kelson_settings.path("data-dir"))?;
@@ -161,7 +161,7 @@ impl Host {
         let etcds_settings = etcd
             .filter(|process| process.open_data_dir().is_some())
             .map(|process| {
-                let mut settings = Invocation::of_process(process);
+                let mut settings = ServerInvocation::of_process(process);
                 settings.drop_what_etcd_ignores();
                 settings
             });
@@ -195,7 +195,7 @@ impl Host {
         });
         let (etcd_dir, settings) = match (etcds_settings, system::read_line(ORIGIN_FILE)) {
             (Some(settings), _) if is_etcd_in_charge => (settings.data_dir(), settings),
-            (_, Some(origin)) => (origin.into(), Invocation::of_environment_file()),
+            (_, Some(origin)) => (origin.into(), ServerInvocation::of_environment_file()),
             _ if is_etcd_in_charge && etcd.is_some() && !kelson_unit.is_blocked() => bail!(
                 "the main process of {name}.service is not etcd. The unit may start etcd in a container, or through a script \
                  without exec. Such an etcd cannot be moved by this command; see docs/migration.md#by-hand"

@@ -9,9 +9,9 @@ use anyhow::{Context, anyhow, bail};
 use kelson_storage::etcd::wal::Follower;
 
 use super::account::Account;
-use super::client::{Member, kubeadm_login};
+use super::client::{MemberClient, kubeadm_login};
 use super::conversion::{self, Conversion, QUOTA, has_etcd_database};
-use super::invocation::Invocation;
+use super::invocation::ServerInvocation;
 use super::pod::Pod;
 use super::process::Process;
 use super::protocol::{
@@ -44,7 +44,7 @@ pub(super) struct Host {
     running: Option<(Server, Process)>,
     has_exited: bool,
     /// The settings of the server that runs, or else of the one that has run last.
-    settings: Invocation,
+    settings: ServerInvocation,
     data_dir: PathBuf,
     wal_dir: Option<PathBuf>,
     /// The directories of the running etcd, if they are not the member's.
@@ -86,13 +86,13 @@ impl Host {
     }
 
     /// Connects to the running member.
-    pub(super) fn member(&self) -> anyhow::Result<Member> {
+    pub(super) fn member(&self) -> anyhow::Result<MemberClient> {
         let (server, process) = self.running.context("it is not running")?;
         let data = self
             .data()
             .filter(|data| data.format == server)
             .context("it is still converting the data")?;
-        let mut settings = Invocation::of_process(process);
+        let mut settings = ServerInvocation::of_process(process);
         if server == Server::Etcd {
             settings.drop_what_etcd_ignores();
         }
@@ -108,7 +108,7 @@ impl Host {
         if let Some(mismatch) = self.mismatch_of_directories() {
             bail!(mismatch);
         }
-        Member::connect(&settings, &login, &self.options.login_urls, data.member_id)
+        MemberClient::connect(&settings, &login, &self.options.login_urls, data.member_id)
     }
 
     fn mismatch_of_directories(&self) -> Option<String> {
@@ -126,7 +126,7 @@ impl Host {
 
     /// Says how the etcd behind `member` differs from the data directory. A member id proves nothing, because
     /// an etcd that bootstraps an empty cluster derives the same one from its peer URL.
-    fn mismatch_of_data(&self, member: &Member) -> Option<String> {
+    fn mismatch_of_data(&self, member: &MemberClient) -> Option<String> {
         let data = self.data().filter(|data| data.format == Server::Etcd)?;
         let (cluster_id, revision) = member.cluster_and_revision();
         if cluster_id != data.cluster_id {
@@ -257,7 +257,7 @@ impl Host {
         Ok(setup.settings.data_dir())
     }
 
-    pub(super) fn start_shadow(&self) -> anyhow::Result<(Shadow, Member)> {
+    pub(super) fn start_shadow(&self) -> anyhow::Result<(Shadow, MemberClient)> {
         let (account, member) = (
             Account::of_process(self.etcd()?).context("etcd has exited")?,
             self.member()?,
@@ -294,15 +294,15 @@ impl Host {
     }
 
     /// Returns the settings that Kelson starts with.
-    fn kelsons_settings(&self) -> Invocation {
+    fn kelsons_settings(&self) -> ServerInvocation {
         match &self.runner {
-            Runner::Service(_) => Invocation::of_environment_file(),
+            Runner::Service(_) => ServerInvocation::of_environment_file(),
             Runner::Pod(pod) => pod.settings.clone(),
         }
     }
 
     /// Returns the settings that etcd will start with. Kelson's stand in for unknown ones.
-    fn etcds_settings(&self) -> Invocation {
+    fn etcds_settings(&self) -> ServerInvocation {
         let Runner::Service(service) = &self.runner else {
             return self.kelsons_settings();
         };

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::cli::deployment::host_migration::invocation::Invocation;
+use crate::cli::deployment::host_migration::invocation::ServerInvocation;
 use crate::cli::deployment::host_migration::paths;
 use crate::config::flags::{self, yaml};
 
@@ -96,7 +96,7 @@ impl Manifest {
 
     /// Returns the container's flags and variables. A variable with `valueFrom` is left out, because only the
     /// kubelet knows its value.
-    pub(super) fn settings(&self) -> Invocation {
+    pub(super) fn settings(&self) -> ServerInvocation {
         let mut variables = Vec::new();
         for variable in items(&self.container()["env"]) {
             if let Some((name, value)) = variable["name"].as_str().zip(variable["value"].as_str()) {
@@ -109,7 +109,7 @@ impl Manifest {
         let flags = words
             .filter_map(Value::as_str)
             .skip_while(|word| !word.starts_with('-'));
-        Invocation {
+        ServerInvocation {
             flags: flags.map(|word| expand(word, &variables)).collect(),
             variables,
             directory: "/".into(),

@@ -30,7 +30,7 @@ pub(super) use self::api_server::restore as restore_api_server;
 use self::manifest::Manifest;
 use self::runtime::Sandboxes;
 use super::conversion::has_etcd_database;
-use super::invocation::Invocation;
+use super::invocation::ServerInvocation;
 use super::paths::{self, is_same};
 use super::process::{GRACE_TIME, Process};
 use super::protocol::{ApiServer, KUBELET_TIMEOUT, Server};
@@ -69,7 +69,7 @@ pub(super) struct Pod {
     manifest: Manifest,
     is_parked: bool,
     /// The flags and the variables in the manifest.
-    pub settings: Invocation,
+    pub settings: ServerInvocation,
 }
 
 fn kubelet() -> Option<Process> {
@@ -129,7 +129,7 @@ impl Pod {
                 .is_some_and(|program| ["etcd", "kelson"].contains(&paths::name_of(Path::new(program))));
             let is_subcommand = words.get(1).is_some_and(|word| !word.starts_with('-'));
             let has_data_dir = || {
-                let own_dir = Invocation::of_process(*process).data_dir();
+                let own_dir = ServerInvocation::of_process(*process).data_dir();
                 is_same(&process.path(&format!("root{}", own_dir.display())), &data_dir)
             };
             is_program && !is_subcommand && has_data_dir()

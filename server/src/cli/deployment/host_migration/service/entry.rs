@@ -11,7 +11,7 @@ use crate::base::clock::wall_time;
 use crate::cli::deployment::host_migration::account::Account;
 use crate::cli::deployment::host_migration::conversion::has_etcd_database;
 use crate::cli::deployment::host_migration::inspection::{SETTINGS_TOPICS, inspect};
-use crate::cli::deployment::host_migration::invocation::Invocation;
+use crate::cli::deployment::host_migration::invocation::ServerInvocation;
 use crate::cli::deployment::host_migration::paths::{self, is_same, is_within};
 use crate::cli::deployment::host_migration::process::Process;
 use crate::cli::deployment::host_migration::protocol::Findings;
@@ -91,8 +91,8 @@ impl Service {
     }
 
     /// Returns the settings that the running `etcd` uses.
-    fn settings_of(&self, etcd: Process, findings: &mut Findings) -> Invocation {
-        let mut settings = Invocation::of_process(etcd);
+    fn settings_of(&self, etcd: Process, findings: &mut Findings) -> ServerInvocation {
+        let mut settings = ServerInvocation::of_process(etcd);
         if has_etcd_database(&self.etcd_dir) {
             let ignored = settings.drop_what_etcd_ignores();
             if !ignored.is_empty() {
@@ -183,7 +183,7 @@ impl Service {
         }
     }
 
-    fn set_directories(&self, settings: &mut Invocation, data_dir: &Path) {
+    fn set_directories(&self, settings: &mut ServerInvocation, data_dir: &Path) {
         settings.set("data-dir", Some(&data_dir.to_string_lossy()));
         settings.set("shadow-dir", None);
         settings.set(
@@ -196,7 +196,7 @@ impl Service {
     }
 
     /// Checks that Kelson's unit can do what etcd's does.
-    fn check_inheritance(&self, settings: &Invocation, findings: &mut Findings) {
+    fn check_inheritance(&self, settings: &ServerInvocation, findings: &mut Findings) {
         let name = &self.etcd.name;
         if self.etcd.property("DynamicUser") == "yes" {
             findings.problem(format!("{name}.service has DynamicUser=, so no other unit can run as its user. Give it a fixed user, and restart it."));
@@ -308,7 +308,7 @@ impl Service {
     }
 
     /// Returns the paths in `directory` that belong to none of `own_uids`, at most one for each entry.
-    fn foreign_paths(&self, directory: &Path, own_uids: &[u32], settings: &Invocation) -> Vec<PathBuf> {
+    fn foreign_paths(&self, directory: &Path, own_uids: &[u32], settings: &ServerInvocation) -> Vec<PathBuf> {
         let mut foreign_paths = Vec::new();
         for entry in paths::entries(directory) {
             let name = paths::name_of(&entry);
@@ -336,7 +336,7 @@ impl Service {
 
 /// Replaces `/dev/stderr` and `/dev/stdout` among the log outputs by the names of those streams. Under
 /// Kelson's own unit they are journald's sockets, which cannot be opened by a path.
-fn name_standard_streams(settings: &mut Invocation) {
+fn name_standard_streams(settings: &mut ServerInvocation) {
     let outputs = settings.setting("log-outputs").unwrap_or_default();
     let renamed = outputs.split(',').map(|output| match output {
         "/dev/stderr" => "stderr",
@@ -408,7 +408,7 @@ fn plan_copies(setup: &mut Setup, findings: &mut Findings) {
 }
 
 /// Kelson gets the configuration file as it is now, which `etcd` has not read if the file is newer than it.
-fn check_configuration_file(settings: &Invocation, etcd: Process, findings: &mut Findings) {
+fn check_configuration_file(settings: &ServerInvocation, etcd: Process, findings: &mut Findings) {
     /// The start time of a process is rounded down twice, so it can be 2 s early.
     const START_TIME_MARGIN_SECONDS: u64 = 3;
     // Kelson's own check reports a missing file.

@@ -9,7 +9,7 @@ use super::setup::COPIES;
 use super::{FILES_FILE, ORIGIN_FILE, Service};
 use crate::cli::deployment::drop_ins::UNITS;
 use crate::cli::deployment::host_migration::conversion::{Conversion, has_etcd_database};
-use crate::cli::deployment::host_migration::invocation::Invocation;
+use crate::cli::deployment::host_migration::invocation::ServerInvocation;
 use crate::cli::deployment::host_migration::paths::{self, is_within};
 use crate::cli::deployment::host_migration::protocol::Findings;
 use crate::cli::deployment::host_migration::runnable::{check_settings, check_writable};
@@ -48,7 +48,7 @@ impl Service {
         self.check_dependents(&self.kelson, findings);
         self.check_paths_for_etcd(findings);
         conversion.check(
-            &Invocation::of_environment_file(),
+            &ServerInvocation::of_environment_file(),
             &self.kelson_dir,
             kelson,
             findings,
@@ -73,7 +73,7 @@ impl Service {
         }
         let Ok(list) = fs::read_to_string(FILES_FILE) else {
             // Kelson's settings are only a guess, since it may use copies of etcd's files.
-            let settings = Invocation::of_environment_file();
+            let settings = ServerInvocation::of_environment_file();
             let used_files = UsedFiles::of(self, &settings, None);
             for path in used_files
                 .named_for_etcd(&settings)
@@ -124,7 +124,7 @@ impl Service {
         let unit_settings = UnitSettings::of(&self.etcd);
         let is_known = |name: &str| unit_settings.is_complete || unit_settings.known.setting(name).is_some();
         let etcd_settings = &unit_settings.known;
-        let kelson_settings = Invocation::of_environment_file();
+        let kelson_settings = ServerInvocation::of_environment_file();
         let mut differences = Findings::default();
         if is_known("data-dir") && !self.is_etcd_dir(&etcd_settings.data_dir()) {
             differences.problem(format!(
@@ -141,7 +141,7 @@ impl Service {
             );
         }
         for setting in ["initial-advertise-peer-urls", "listen-peer-urls"] {
-            let comparable_urls = |settings: &Invocation| {
+            let comparable_urls = |settings: &ServerInvocation| {
                 let urls = settings.urls(setting).into_iter();
                 // A listener may be written as a wildcard in either of the two settings.
                 let describe = |url: Url| match setting {

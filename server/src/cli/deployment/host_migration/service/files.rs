@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::Service;
-use crate::cli::deployment::host_migration::invocation::Invocation;
+use crate::cli::deployment::host_migration::invocation::ServerInvocation;
 use crate::cli::deployment::host_migration::paths::{self, is_same, is_within};
 use crate::cli::deployment::host_migration::process::{OpenFile, Process};
 
@@ -31,7 +31,7 @@ pub(super) struct UsedFiles {
 
 impl UsedFiles {
     /// Finds the files of the server with `settings`. Only a running one shows its logs.
-    pub(super) fn of(service: &Service, settings: &Invocation, process: Option<Process>) -> Self {
+    pub(super) fn of(service: &Service, settings: &ServerInvocation, process: Option<Process>) -> Self {
         let mut named = settings.named_paths();
         named.retain(|path| path.is_file() && !service.moves(&paths::resolve(path)));
         let is_log = |process: Process, file: &OpenFile| {
@@ -81,7 +81,7 @@ impl UsedFiles {
     }
 
     /// Returns those of the named files that etcd reads too.
-    pub(super) fn named_for_etcd(&self, settings: &Invocation) -> impl Iterator<Item = &PathBuf> {
+    pub(super) fn named_for_etcd(&self, settings: &ServerInvocation) -> impl Iterator<Item = &PathBuf> {
         let kelsons_files = KELSONS_FILES.map(|name| settings.path(name));
         self.named
             .iter()
@@ -95,7 +95,7 @@ impl UsedFiles {
 }
 
 /// Whether `settings` name `file` by a path of its own, and not as `/dev/stderr`.
-pub(super) fn is_named(settings: &Invocation, file: &Path) -> bool {
+pub(super) fn is_named(settings: &ServerInvocation, file: &Path) -> bool {
     settings.named_paths().iter().any(|path| is_same(path, file))
 }
 

@@ -20,7 +20,7 @@ use anyhow::{Context, bail};
 pub(super) use self::setup::{Form, other_packaged_release, replaced_settings};
 use super::account::Account;
 use super::conversion::has_etcd_database;
-use super::invocation::Invocation;
+use super::invocation::ServerInvocation;
 use super::paths::{self, ENVIRONMENT_FILE, is_same};
 use super::process::Process;
 use super::protocol::Findings;
@@ -56,7 +56,7 @@ impl Service {
     /// Returns the member that etcd's `unit` keeps in these directories. Kelson's directory is that of its
     /// settings.
     pub(super) fn new(unit: Unit, etcd_dir: &Path, wal_dir: Option<&Path>) -> Self {
-        let kelson_dir = Invocation::of_environment_file().path("data-dir");
+        let kelson_dir = ServerInvocation::of_environment_file().path("data-dir");
         Self {
             etcd: unit,
             kelson: Unit::new(KELSON),

@@ -10,7 +10,7 @@ use super::files::UsedFiles;
 use super::{DROP_IN, FILES_FILE, ORIGIN_FILE, Service, UNIT_FILE, inheritance};
 use crate::cli::deployment::drop_ins::UNITS;
 use crate::cli::deployment::host_migration::account::Account;
-use crate::cli::deployment::host_migration::invocation::{Invocation, environment_file, variable_of};
+use crate::cli::deployment::host_migration::invocation::{ServerInvocation, environment_file, variable_of};
 use crate::cli::deployment::host_migration::paths::{self, ENVIRONMENT_FILE};
 use crate::cli::deployment::host_migration::protocol::Findings;
 use crate::cli::deployment::host_migration::runnable::check_writable;
@@ -48,7 +48,7 @@ pub(crate) enum Form {
 pub(crate) struct Setup {
     pub form: Form,
     /// Kelson's settings.
-    pub settings: Invocation,
+    pub settings: ServerInvocation,
     /// The path by which etcd finds its data.
     pub(super) origin: PathBuf,
     pub(super) used_files: UsedFiles,
@@ -67,7 +67,7 @@ impl Setup {
     }
 
     fn environment_file(&self) -> String {
-        let Invocation { flags, variables, .. } = &self.settings;
+        let ServerInvocation { flags, variables, .. } = &self.settings;
         if self.form == Form::Verbatim {
             let words: Vec<_> = flags.iter().map(|flag| quote(flag)).collect();
             let lines = environment_file(variables.iter().map(|(name, value)| (name, value)));
@@ -79,7 +79,7 @@ impl Setup {
 
 /// Returns a warning if an earlier time under Kelson has left settings that etcd's do not have.
 pub(crate) fn replaced_settings() -> Option<String> {
-    let former = Invocation::of_environment_file();
+    let former = ServerInvocation::of_environment_file();
     let is_lost = |flag: &&Flag| {
         flags::is_only_kelsons(flag.name) && flag.name != "shadow-dir" && former.setting(flag.name).is_some()
     };

@@ -25,7 +25,7 @@ use self::source::Source;
 pub(crate) use self::workstation::Login;
 use super::directory::Directory;
 use super::environment::{self, PEER_URLS};
-use super::names::Member;
+use super::names::MemberAddress;
 use super::trust_log::{self, Change};
 use super::{env_file, members, settings};
 use crate::config::urls::Url;
@@ -140,7 +140,7 @@ fn derive(directory: &mut Directory, name: &str, peer_url: &str, is_replica: boo
     let url = Url::parse(peer_url).map_err(anyhow::Error::msg)?;
     members::derive(
         directory,
-        &Member::parse(&format!("{name}={}", url.host()))?,
+        &MemberAddress::parse(&format!("{name}={}", url.host()))?,
         &model,
     )?;
     environment::set(directory, name, PEER_URLS, peer_url)?;

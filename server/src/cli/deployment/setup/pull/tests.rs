@@ -325,7 +325,9 @@ fn a_member_that_was_not_read_keeps_the_clusters_server_names_when_it_moves() {
     let current = Copy::new();
     let old = current.duplicate();
     let move_m3 = |copy: &Copy, member| {
-        copy.change(|directory| members::relocate(directory, &[Member::parse(member).unwrap()]).unwrap())
+        copy.change(|directory| {
+            members::relocate(directory, &[MemberAddress::parse(member).unwrap()]).unwrap()
+        })
     };
     current.run("renew --tls-san lb.example.com");
     move_m3(&current, "m3=10.0.0.4");

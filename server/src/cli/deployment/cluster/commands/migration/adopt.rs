@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 
-use super::{CERTIFICATES, Invocation, MACHINES, is_stacked, kubeadm_advice, open, parse_image};
+use super::{CERTIFICATES, MACHINES, MigrationInputs, is_stacked, kubeadm_advice, open, parse_image};
 use crate::base::version::UNOPTIMIZED_BUILD;
 use crate::cli::common::arguments::Arguments;
 use crate::cli::common::command::{Command, Takes};
@@ -17,13 +17,13 @@ use crate::cli::deployment::cluster::migration::checks::{self, Report};
 use crate::cli::deployment::cluster::migration::decide::Step;
 use crate::cli::deployment::cluster::migration::fleet::Fleet;
 use crate::cli::deployment::cluster::migration::outage::Outage;
-use crate::cli::deployment::cluster::migration::run::{Beginning, Ending, Transfer};
+use crate::cli::deployment::cluster::migration::run::{Beginning, Ending, Migration};
 use crate::cli::deployment::cluster::plan;
 use crate::cli::deployment::cluster::run::tell;
 use crate::cli::deployment::host_migration::environment_file;
 use crate::cli::deployment::host_migration::protocol::{Findings, Manager, Preparation, Server, State};
 use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
-use crate::cli::deployment::setup::names::Member;
+use crate::cli::deployment::setup::names::MemberAddress;
 use crate::cli::deployment::setup::pull::{self, Installation, Listing};
 use crate::cli::deployment::setup::secrets::{CLUSTER_ID_FILE, new_token};
 use crate::cli::deployment::setup::settings::{ETCD_UNIT_FILE, ETCD_USER_FILE, Unit};
@@ -54,32 +54,32 @@ const SHADOW_THRESHOLD_BYTES: u64 = 100 * MIB;
 const SPARE_BYTES: u64 = 256 * MIB;
 
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut invocation = Invocation::read(arguments, Server::Kelson)?;
+    let mut inputs = MigrationInputs::read(arguments, Server::Kelson)?;
     let image = arguments.typed("image", parse_image)?;
     let follows_members = false;
-    let (mut fleet, machines_mark) = invocation.connect(follows_members)?;
+    let (mut fleet, machines_mark) = inputs.connect(follows_members)?;
     if !fleet
         .world()
-        .is_ready_to_move(invocation.unfinished_transfer().is_some())
+        .is_ready_to_migrate(inputs.unfinished_migration().is_some())
     {
-        match resume(&invocation, fleet, image.as_deref())? {
+        match resume(&inputs, fleet, image.as_deref())? {
             Some(returned) => fleet = returned,
             None => return Ok(()),
         }
-        invocation.record = None;
+        inputs.record = None;
     }
-    begin(&invocation, fleet, machines_mark, image)
+    begin(&inputs, fleet, machines_mark, image)
 }
 
 /// Continues an interrupted move or way back. Returns the machines if that has led back to etcd, so that the
 /// move can begin again.
 fn resume(
-    invocation: &Invocation,
+    inputs: &MigrationInputs,
     mut fleet: Fleet,
     image: Option<&str>,
 ) -> Result<Option<Fleet>, CommandError> {
     let world = fleet.world();
-    let has_record = invocation.unfinished_transfer().is_some();
+    let has_record = inputs.unfinished_migration().is_some();
     let has_majority = world.is_majority(&world.matching(|_| true));
     let serving = world.serving(Server::Kelson);
     // A member that serves has a quorum, so the machines that are out of reach are not lost.
@@ -89,7 +89,7 @@ fn resume(
     if is_complete {
         lines.push("The cluster runs Kelson already.".to_owned());
         lines.push("If you mean another etcd on these machines, name its unit with --unit.".to_owned());
-        lines.extend(directory_advice(invocation, &fleet));
+        lines.extend(directory_advice(inputs, &fleet));
         return lines.iter().try_for_each(|line| tell(line)).map(|()| None);
     }
     // Such a run could only fail, and its record would then keep `recover` from working.
@@ -101,45 +101,45 @@ fn resume(
             }
         }
         findings.problem("A move needs a majority of the machines. If they are lost, see docs/migration.md#a-machine-is-lost.");
-        return invocation.agree(&lines, &findings).map(|_| None);
+        return inputs.agree(&lines, &findings).map(|_| None);
     }
     lines.extend(plan::numbered(&[
         "Start Kelson where an earlier run has left it stopped, and wait until it serves.".to_owned(),
         "If it cannot serve, go back to etcd first.".to_owned(),
     ]));
-    if !invocation.agree(&lines, &Findings::default())? {
+    if !inputs.agree(&lines, &Findings::default())? {
         return Ok(None);
     }
     fleet.lock()?;
-    let mut transfer = invocation.transfer(fleet, Server::Kelson, invocation.unfinished_transfer());
-    match transfer.carry_out()? {
-        Ending::Serves(others) if others.is_empty() && transfer.memory.goal == Server::Etcd => {
+    let mut migration = inputs.migration(fleet, Server::Kelson, inputs.unfinished_migration());
+    match migration.carry_out()? {
+        Ending::Serves(others) if others.is_empty() && migration.memory.goal == Server::Etcd => {
             tell("etcd serves again, so the move begins again.")?;
             tell("")?;
-            Ok(Some(transfer.fleet))
+            Ok(Some(migration.fleet))
         }
-        ending => finish(invocation, &transfer, ending, image).map(|()| None),
+        ending => finish(inputs, &migration, ending, image).map(|()| None),
     }
 }
 
 /// Checks a cluster that etcd is in charge of, and moves it. `machines_mark` is its `cluster.id`.
 fn begin(
-    invocation: &Invocation,
+    inputs: &MigrationInputs,
     mut fleet: Fleet,
     machines_mark: Option<Vec<u8>>,
     image: Option<String>,
 ) -> Result<(), CommandError> {
-    if invocation.has_directory
-        && invocation.unfinished_transfer().is_none()
-        && (machines_mark.is_none() || invocation.cluster_mark.is_none())
+    if inputs.has_directory
+        && inputs.unfinished_migration().is_none()
+        && (machines_mark.is_none() || inputs.cluster_mark.is_none())
     {
         let cause = format!(
             "{} is the directory of another cluster. Choose a new one. Nothing was changed",
-            invocation.quoted_root
+            inputs.quoted_root
         );
         return Err(CommandError::Failed(cause));
     }
-    let mut report = checks::of_move(&mut fleet);
+    let mut report = checks::before_migration(&mut fleet);
     match (fleet.has_static_pods(), &image) {
         (true, None) => report.findings.problem(
             "Static pods need Kelson's image. Pass it with --image; see docs/kubernetes.md#kubeadm.",
@@ -153,7 +153,7 @@ fn begin(
             .push("kubeadm can keep only an image that is named REPOSITORY/etcd:TAG.".to_owned()),
         _ => {}
     }
-    let mark = match machines_mark.or(invocation.cluster_mark.clone()) {
+    let mark = match machines_mark.or(inputs.cluster_mark.clone()) {
         Some(mark) => String::from_utf8_lossy(&mark).into_owned(),
         None => format!("{}\n", new_token()?),
     };
@@ -162,26 +162,26 @@ fn begin(
         image: image.clone(),
         has_shadow: has_shadows(&fleet, &mut report),
     };
-    let mut directory = open(&invocation.root)?;
+    let mut directory = open(&inputs.root)?;
     if report.findings.problems.is_empty()
-        && let Err(cause) = plan_directory(&mut directory, invocation, &mut fleet, &report, &preparation)
+        && let Err(cause) = plan_directory(&mut directory, inputs, &mut fleet, &report, &preparation)
     {
         report
             .findings
             .problem(format!("The directory cannot describe this cluster: {cause:#}."));
     }
-    let snapshot = snapshot_path(invocation);
+    let snapshot = snapshot_path(inputs);
     let mut lines = checks::states(&fleet);
     if report.findings.problems.is_empty() {
-        lines.extend(describe(invocation, &fleet, &mut report, &preparation, &snapshot));
+        lines.extend(describe(inputs, &fleet, &mut report, &preparation, &snapshot));
     }
-    if !invocation.agree(&lines, &report.findings)? {
+    if !inputs.agree(&lines, &report.findings)? {
         return Ok(());
     }
     fleet.lock()?;
     let no_record = None;
-    let mut transfer = invocation.transfer(fleet, Server::Kelson, no_record);
-    transfer.beginning = Some(Beginning {
+    let mut migration = inputs.migration(fleet, Server::Kelson, no_record);
+    migration.beginning = Some(Beginning {
         directory: Some(directory),
         snapshot,
         preparation,
@@ -191,8 +191,8 @@ fn begin(
             .map(|(index, survey)| (index, survey.settings))
             .collect(),
     });
-    let ending = transfer.carry_out()?;
-    finish(invocation, &transfer, ending, image.as_deref())
+    let ending = migration.carry_out()?;
+    finish(inputs, &migration, ending, image.as_deref())
 }
 
 /// Whether the data is large enough for shadows, and every machine has the space for one.
@@ -213,7 +213,7 @@ fn has_shadows(fleet: &Fleet, report: &mut Report) -> bool {
 /// Plans the directory that `kelson cluster pull` would write after the move.
 fn plan_directory(
     directory: &mut Directory,
-    invocation: &Invocation,
+    inputs: &MigrationInputs,
     fleet: &mut Fleet,
     report: &Report,
     preparation: &Preparation,
@@ -259,7 +259,7 @@ fn plan_directory(
             .map(|data| format!("{:x}", data.cluster_id));
         let installation = Installation::new(site.address.clone(), cluster_id, files, &Unit::default());
         // The name becomes that of a subdirectory.
-        Member::parse(&format!("{}=localhost", installation.name()))?;
+        MemberAddress::parse(&format!("{}=localhost", installation.name()))?;
         if listing
             .members
             .iter()
@@ -272,9 +272,9 @@ fn plan_directory(
             .extend([(installation.name().to_owned(), installation.peer_url())]);
         installations.push(installation);
     }
-    let own_login = &invocation.access.options.login;
+    let own_login = &inputs.access.options.login;
     let login = pull::Login {
-        ssh_user: Some(invocation.access.ssh_user.clone()),
+        ssh_user: Some(inputs.access.ssh_user.clone()),
         bundle: own_login.bundle.clone(),
         key_pair: own_login.key_pair.clone(),
         user: own_login.password.as_ref().map(|(name, _)| name.clone()),
@@ -288,27 +288,27 @@ fn plan_directory(
 }
 
 /// Returns a path in the directory at which no earlier move has left its snapshot.
-fn snapshot_path(invocation: &Invocation) -> PathBuf {
+fn snapshot_path(inputs: &MigrationInputs) -> PathBuf {
     let names = (1_u64..).map(|number| match number {
         1 => "before-kelson.db".to_owned(),
         _ => format!("before-kelson.{number}.db"),
     });
     names
-        .map(|name| invocation.root.join(name))
+        .map(|name| inputs.root.join(name))
         .find(|path| !path.exists())
         .expect("a directory has finitely many entries")
 }
 
 /// Returns the plan, and adds its warnings to `report`.
 fn describe(
-    invocation: &Invocation,
+    inputs: &MigrationInputs,
     fleet: &Fleet,
     report: &mut Report,
     preparation: &Preparation,
     snapshot: &std::path::Path,
 ) -> Vec<String> {
     let world = fleet.world();
-    let binary = &invocation.access.binary;
+    let binary = &inputs.access.binary;
     let mut steps = vec![format!(
         "Write the directory, and save a snapshot as {}.",
         snapshot.display()
@@ -352,34 +352,34 @@ fn describe(
 
 /// Says how the move has ended, and what comes next.
 fn finish(
-    invocation: &Invocation,
-    transfer: &Transfer,
+    inputs: &MigrationInputs,
+    migration: &Migration,
     ending: Ending,
     image: Option<&str>,
 ) -> Result<(), CommandError> {
-    let has_moved = matches!(ending, Ending::Serves(_)) && transfer.memory.goal == Server::Kelson;
-    if has_moved && transfer.memory.has_tried(Step::Compare) {
-        tell(match transfer.has_equal_hash {
+    let has_migrated = matches!(ending, Ending::Serves(_)) && migration.memory.goal == Server::Kelson;
+    if has_migrated && migration.memory.has_tried(Step::Compare) {
+        tell(match migration.has_equal_hash {
             true => "    They are equal.",
             false => {
                 "    No hash could be compared, because of a compaction or an interruption. The members have compared their data."
             }
         })?;
     }
-    let result = invocation.conclude(transfer, ending, Server::Kelson);
-    if has_moved {
-        let mut lines = directory_advice(invocation, &transfer.fleet)
+    let result = inputs.conclude(migration, ending, Server::Kelson);
+    if has_migrated {
+        let mut lines = directory_advice(inputs, &migration.fleet)
             .into_iter()
             .collect::<Vec<_>>();
-        if transfer.fleet.has_static_pods() {
+        if migration.fleet.has_static_pods() {
             lines.extend(kubeadm_advice(
                 image.unwrap_or_default(),
-                is_stacked(&transfer.fleet),
+                is_stacked(&migration.fleet),
             ));
         }
         lines.push(format!(
             "To go back to etcd, run 'kelson cluster leave {}'.",
-            invocation.quoted_root
+            inputs.quoted_root
         ));
         lines.iter().try_for_each(|line| tell(line))?;
     }
@@ -387,16 +387,16 @@ fn finish(
 }
 
 /// Returns what the operator should do about the directory of a cluster that runs Kelson.
-fn directory_advice(invocation: &Invocation, fleet: &Fleet) -> Option<String> {
-    let directory = &invocation.quoted_root;
-    match invocation.root.is_dir() {
+fn directory_advice(inputs: &MigrationInputs, fleet: &Fleet) -> Option<String> {
+    let directory = &inputs.quoted_root;
+    match inputs.root.is_dir() {
         true => Some(format!(
             "Copy {directory} to a safe place. It has the snapshot, and the credentials that you have given."
         )),
         false if fleet.has_static_pods() => None,
         false => Some(format!(
             "To write its directory, run 'kelson cluster pull {directory} {}'.",
-            invocation.addresses[0]
+            inputs.addresses[0]
         )),
     }
 }

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::anyhow;
 
-use super::{CERTIFICATES, Invocation, MACHINES, is_stacked, parse_image};
+use super::{CERTIFICATES, MACHINES, MigrationInputs, is_stacked, parse_image};
 use crate::cli::common::arguments::Arguments;
 use crate::cli::common::command::{Command, Takes};
 use crate::cli::common::flag::Flag;
@@ -18,7 +18,7 @@ use crate::cli::deployment::cluster::plan;
 use crate::cli::deployment::cluster::run::{Consent, tell};
 use crate::cli::deployment::host_migration::protocol::{Findings, Manager, Request, Server};
 
-const NEVER_MOVED: &str = "None of the machines that respond has run Kelson. If a playbook has rebuilt them, their etcd LACKS THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";
+const NEVER_MIGRATED: &str = "None of the machines that respond has run Kelson. If a playbook has rebuilt them, their etcd LACKS THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";
 
 #[rustfmt::skip]
 pub(crate) const COMMAND: Command = Command {
@@ -36,18 +36,18 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut invocation = Invocation::read(arguments, Server::Etcd)?;
+    let mut inputs = MigrationInputs::read(arguments, Server::Etcd)?;
     let follows_members = true;
-    let (mut fleet, _) = invocation.connect(follows_members)?;
+    let (mut fleet, _) = inputs.connect(follows_members)?;
     let world = fleet.world();
     let mut lines = checks::states(&fleet);
     // A cluster that has left, and whose machines were then rebuilt one by one, looks the same. So the run
     // only warns.
-    if invocation.cluster_mark.is_some()
-        && invocation.unfinished_transfer().is_none()
-        && fleet.has_only_unmoved_etcd()
+    if inputs.cluster_mark.is_some()
+        && inputs.unfinished_migration().is_none()
+        && fleet.has_only_unmigrated_etcd()
     {
-        lines.push(format!("warning: {NEVER_MOVED}"));
+        lines.push(format!("warning: {NEVER_MIGRATED}"));
         let silent_machines = world.other_than(&world.matching(|_| true));
         if !silent_machines.is_empty() {
             let mut findings = Findings::default();
@@ -55,19 +55,19 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
                 "{}: the machine cannot be asked, and may have the only copy of Kelson's data. The others have nothing to take back.",
                 world.names(&silent_machines)
             ));
-            return invocation.agree(&lines, &findings).map(drop);
+            return inputs.agree(&lines, &findings).map(drop);
         }
     }
     // An interrupted run may have started etcd, but has not verified it.
-    let is_unverified = invocation
-        .unfinished_transfer()
+    let is_unverified = inputs
+        .unfinished_migration()
         .is_some_and(|record| record.goal == Server::Etcd);
     if !is_unverified
         && world.is_etcd_in_charge()
         && world.other_than(&world.serving(Server::Etcd)).is_empty()
     {
-        if invocation.consent != Consent::DryRun {
-            Record::delete(&invocation.root)?;
+        if inputs.consent != Consent::DryRun {
+            Record::delete(&inputs.root)?;
         }
         lines.push("The cluster runs etcd already.".to_owned());
         return lines.iter().try_for_each(|line| tell(line));
@@ -88,7 +88,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let is_interrupted = !world
         .matching(|state| state.in_charge != Some(Server::Kelson))
         .is_empty()
-        || invocation.unfinished_transfer().is_some();
+        || inputs.unfinished_migration().is_some();
     if is_interrupted && world.serving(Server::Kelson).is_empty() {
         // A refusal would keep the cluster down, and each step checks what it needs.
         findings.warnings.append(&mut findings.problems);
@@ -115,7 +115,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         let has_shadows = false;
         lines.extend(Outage::estimate(&fleet, Server::Etcd, has_shadows).announce(&mut findings));
     }
-    if !invocation.agree(&lines, &findings)? {
+    if !inputs.agree(&lines, &findings)? {
         return Ok(());
     }
 
@@ -129,19 +129,19 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         });
         results.into_iter().collect::<anyhow::Result<()>>()?;
     }
-    let mut transfer = invocation.transfer(fleet, Server::Etcd, invocation.unfinished_transfer());
-    transfer.write_record()?;
-    let ending = transfer.carry_out()?;
-    let has_left = matches!(ending, Ending::Serves(_)) && transfer.memory.goal == Server::Etcd;
-    let result = invocation.conclude(&transfer, ending, Server::Etcd);
+    let mut migration = inputs.migration(fleet, Server::Etcd, inputs.unfinished_migration());
+    migration.write_record()?;
+    let ending = migration.carry_out()?;
+    let has_left = matches!(ending, Ending::Serves(_)) && migration.memory.goal == Server::Etcd;
+    let result = inputs.conclude(&migration, ending, Server::Etcd);
     if has_left {
         tell(
             "Kelson's files stay in member.kelson in the data directory. Delete them when you no longer need them.",
         )?;
-        if is_stacked(&transfer.fleet) {
+        if is_stacked(&migration.fleet) {
             tell("Now take Kelson's image and flags out of kubeadm's ClusterConfiguration.")?;
         }
-    } else if transfer.memory.has_turned {
+    } else if migration.memory.has_turned {
         tell(
             "Where the data was converted, a copy that is NOT ENCRYPTED stays in member.etcd in the data directory. Delete it once Kelson serves.",
         )?;

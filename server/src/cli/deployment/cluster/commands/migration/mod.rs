@@ -16,10 +16,10 @@ use crate::cli::common::flag::{ETCDCTL, Flag};
 use crate::cli::common::output::{CommandError, say};
 use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
 use crate::cli::deployment::cluster::desired::checked_address;
-use crate::cli::deployment::cluster::desired::record::{Record, TransferRecord};
+use crate::cli::deployment::cluster::desired::record::{MigrationRecord, Record};
 use crate::cli::deployment::cluster::migration::api_servers;
 use crate::cli::deployment::cluster::migration::fleet::{Access, Fleet, MACHINES_MAX};
-use crate::cli::deployment::cluster::migration::run::{Ending, Transfer};
+use crate::cli::deployment::cluster::migration::run::{Ending, Migration};
 use crate::cli::deployment::cluster::run::{Consent, ask, tell};
 use crate::cli::deployment::host_migration::is_name_for_etcd;
 use crate::cli::deployment::host_migration::protocol::{Findings, Login, Options, Server};
@@ -43,8 +43,8 @@ const CERTIFICATES: [Flag; 3] = Flag::with_variables(ETCDCTL, [
     Flag::value("key", "", "Key of that certificate."),
 ]);
 
-/// What the command line and the cluster's directory give a transfer.
-struct Invocation {
+/// What the command line and the cluster's directory give a migration.
+struct MigrationInputs {
     root: PathBuf,
     /// The directory as a word of a command line.
     quoted_root: String,
@@ -64,8 +64,8 @@ fn open(root: &Path) -> anyhow::Result<Directory> {
     Directory::empty(root).or_else(|_| Directory::open(root))
 }
 
-impl Invocation {
-    /// Reads the command line of a transfer towards `goal`.
+impl MigrationInputs {
+    /// Reads the command line of a migration towards `goal`.
     fn read(arguments: &Arguments, goal: Server) -> Result<Self, CommandError> {
         let root = directory_operand(arguments);
         let directory = open(root)?;
@@ -140,12 +140,12 @@ impl Invocation {
     }
 
     /// Begins a run towards `goal`, which continues the one in `record` if that is given.
-    fn transfer(&self, fleet: Fleet, goal: Server, record: Option<TransferRecord>) -> Transfer {
-        Transfer::new(fleet, goal, self.root.clone(), self.command.clone(), record)
+    fn migration(&self, fleet: Fleet, goal: Server, record: Option<MigrationRecord>) -> Migration {
+        Migration::new(fleet, goal, self.root.clone(), self.command.clone(), record)
     }
 
-    fn unfinished_transfer(&self) -> Option<TransferRecord> {
-        self.record.as_ref()?.transfer
+    fn unfinished_migration(&self) -> Option<MigrationRecord> {
+        self.record.as_ref()?.migration
     }
 
     /// Returns the `cluster.id` that the machines have. It fails if the directory is another cluster's.
@@ -172,7 +172,7 @@ impl Invocation {
         if self
             .record
             .as_ref()
-            .is_some_and(|record| record.transfer.is_none())
+            .is_some_and(|record| record.migration.is_none())
             && fleet.world().serving(Server::Kelson).is_empty()
         {
             bail!(
@@ -216,20 +216,20 @@ impl Invocation {
         }
     }
 
-    /// Says how `transfer` has ended. It fails unless `goal` serves on all machines.
-    fn conclude(&self, transfer: &Transfer, ending: Ending, goal: Server) -> Result<(), CommandError> {
-        let world = transfer.fleet.world();
+    /// Says how `migration` has ended. It fails unless `goal` serves on all machines.
+    fn conclude(&self, migration: &Migration, ending: Ending, goal: Server) -> Result<(), CommandError> {
+        let world = migration.fleet.world();
         let directory = &self.quoted_root;
         let mut complaints = Vec::new();
         complaints.extend(
-            transfer
+            migration
                 .cause_of_turn
                 .iter()
                 .map(|cause| format!("{} has not taken over, because {cause}", goal.name())),
         );
         match ending {
             Ending::Serves(others) => {
-                let server = transfer.memory.goal;
+                let server = migration.memory.goal;
                 tell(&format!(
                     "{} serves on {}.",
                     server.name(),
@@ -238,12 +238,12 @@ impl Invocation {
                 for machine in others {
                     let Ok(state) = &world.machines[machine].state else {
                         let command = if server == Server::Etcd { "leave" } else { "adopt" };
-                        let cause = transfer.memory.describe(&world, &[machine]);
+                        let cause = migration.memory.describe(&world, &[machine]);
                         complaints.push(format!("{cause}. Once it is back, run 'kelson cluster {command} {directory}'. If it is lost, replace its member"));
                         continue;
                     };
                     let remedy = match (server, state.in_charge) {
-                        (Server::Kelson, _) if !transfer.fleet.has_static_pods() => {
+                        (Server::Kelson, _) if !migration.fleet.has_static_pods() => {
                             format!(
                                 "If it does not recover, run 'kelson cluster replace {directory} {}'",
                                 world.machines[machine].name
@@ -260,7 +260,7 @@ impl Invocation {
                     };
                     complaints.push(format!(
                         "{}. {remedy}",
-                        transfer.memory.describe(&world, &[machine])
+                        migration.memory.describe(&world, &[machine])
                     ));
                 }
             }
@@ -268,7 +268,7 @@ impl Invocation {
                 let serving = [Server::Kelson, Server::Etcd]
                     .into_iter()
                     .find(|server| !world.serving(*server).is_empty());
-                let stay = if transfer.memory.staying.is_some() {
+                let stay = if migration.memory.staying.is_some() {
                     "the cluster cannot go back to etcd: "
                 } else {
                     ""

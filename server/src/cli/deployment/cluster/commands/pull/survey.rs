@@ -10,7 +10,7 @@ use crate::cli::deployment::cluster::world::Data;
 use crate::cli::deployment::setup::cluster_env::{self, ClusterEnv};
 use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::cli::deployment::setup::environment::CLUSTER_TOKEN;
-use crate::cli::deployment::setup::names::{Member, check_login};
+use crate::cli::deployment::setup::names::{MemberAddress, check_login};
 use crate::cli::deployment::setup::pull::{Installation, Listing};
 use crate::cli::deployment::setup::secrets::{CLUSTER_ID_FILE, new_token};
 use crate::cli::deployment::setup::{clients, revocation, settings, trust_log};
@@ -306,7 +306,7 @@ fn read_machine(ssh_user: &str, address: &str) -> anyhow::Result<Found> {
     };
     let installation = Installation::new(address.to_owned(), cluster_id, files, &facts.unit);
     // The name becomes that of a subdirectory.
-    Member::parse(&format!("{}=localhost", installation.name()))
+    MemberAddress::parse(&format!("{}=localhost", installation.name()))
         .map_err(|cause| anyhow!("has a member with an {cause:#}"))?;
     Ok(Found { installation, remote })
 }

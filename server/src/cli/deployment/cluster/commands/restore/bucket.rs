@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use crate::archive::google::credential_file::{KEY_VARIABLE, PATH_VARIABLE};
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
 use crate::config::archive::{Location, Provider};
 
@@ -15,7 +15,7 @@ use crate::config::archive::{Location, Provider};
 /// path of one of the member's files becomes that of the file's original in `root`.
 pub(super) fn variables(
     url: &str,
-    member: &Member,
+    member: &DesiredMember,
     root: &Path,
     workstation_variable: impl Fn(&str) -> Option<OsString>,
 ) -> Vec<(String, OsString)> {

@@ -16,7 +16,7 @@ use crate::cli::common::flag::{Flag, IDENTITY};
 use crate::cli::common::output::CommandError;
 use crate::cli::deployment::cluster::act::Cluster;
 use crate::cli::deployment::cluster::desired::record::{Record, Restore};
-use crate::cli::deployment::cluster::desired::{Layout, Member, initial_cluster};
+use crate::cli::deployment::cluster::desired::{DesiredMember, Layout, initial_cluster};
 use crate::cli::deployment::cluster::observe::Site;
 use crate::cli::deployment::cluster::run::{Consent, Run};
 use crate::cli::deployment::cluster::world::{Goal, Recovery, Role, World};
@@ -68,7 +68,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut directory = shared::open(arguments)?;
     let consent = shared::consent(arguments)?;
     let locations = Layout::locations(&directory)?;
-    let task = |member: &Member| shared::task_in_recovery(member, &excluded_members);
+    let task = |member: &DesiredMember| shared::task_in_recovery(member, &excluded_members);
     let mut cluster = shared::connect_for_recovery(arguments, &mut directory, locations, task)?;
     cluster.sites.iter_mut().for_each(Site::expect_restore);
     shared::prepare_new_members(&mut cluster, &mut directory)?;

@@ -18,7 +18,7 @@ use crate::cli::common::arguments::Arguments;
 use crate::cli::common::flag::KEYS;
 use crate::cli::common::output::CommandError;
 use crate::cli::common::progress;
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::desired::record::{SNAPSHOT_COPY, SNAPSHOT_PART};
 use crate::cli::deployment::cluster::run::tell;
 use crate::cli::deployment::setup::directory::Directory;
@@ -79,7 +79,7 @@ impl Source {
         &self,
         arguments: &Arguments,
         directory: &Directory,
-        member: &Member,
+        member: &DesiredMember,
     ) -> Result<Snapshot, CommandError> {
         let default_identity = directory.has(ARCHIVE_KEY).then(|| directory.path(ARCHIVE_KEY));
         let identity = arguments.path("identity").or(default_identity);
@@ -164,7 +164,7 @@ fn export(
     flags: &[String],
     identity: Option<&Path>,
     root: &Path,
-    member: &Member,
+    member: &DesiredMember,
 ) -> Result<TempPath, CommandError> {
     let url = member.flattened.get("ETCD_ARCHIVE_URL").with_context(|| {
         format!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 
 use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::Member;
+use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::ending::unloaded_flag;
 use crate::cli::deployment::cluster::remote::pause;
 use crate::cli::diagnosis::status::client_certificates::in_use;
@@ -100,7 +100,7 @@ pub(super) fn await_files(cluster: &Cluster) -> anyhow::Result<Vec<Report>> {
 
 /// Returns a file of `member` whose certificates differ from those in its `report`. Fails if waiting cannot
 /// help.
-fn unloaded_file(member: &Member, report: &Report) -> anyhow::Result<Option<&'static str>> {
+fn unloaded_file(member: &DesiredMember, report: &Report) -> anyhow::Result<Option<&'static str>> {
     let name = &member.name;
     if report.client_certificates.is_none() {
         bail!(

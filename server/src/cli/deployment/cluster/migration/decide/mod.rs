@@ -1,4 +1,4 @@
-//! [`decide`]: chooses the next step of a transfer from what was just observed. No I/O.
+//! [`decide`]: chooses the next step of a migration from what was just observed. No I/O.
 //!
 //! `forward.rs` has the rules of the move to Kelson, and `back.rs` those of the way back. `tests/` runs them
 //! against a model of machines.
@@ -130,7 +130,7 @@ impl Memory {
                 .is_empty(),
         };
         Self {
-            was_ready_at_start: world.is_ready_to_move(is_unfinished),
+            was_ready_at_start: world.is_ready_to_migrate(is_unfinished),
             may_reject_etcd: goal == Server::Etcd && (may_turn || unfinished == Some(Server::Etcd)),
             was_kelson_healthy: world.other_than(&world.serving(Server::Kelson)).is_empty(),
             ..Self::towards(goal, may_turn)
@@ -319,7 +319,7 @@ impl World {
     }
 
     /// Whether a move can begin. If a run `is_unfinished`, it may have ended just before it started etcd.
-    pub(crate) fn is_ready_to_move(&self, is_unfinished: bool) -> bool {
+    pub(crate) fn is_ready_to_migrate(&self, is_unfinished: bool) -> bool {
         self.is_etcd_in_charge()
             && (!is_unfinished || self.matching(|state| !state.runs(Server::Etcd)).is_empty())
     }

@@ -107,7 +107,9 @@ fn run(model: &mut Model, goal: Server, fault: Option<(usize, Fault)>) -> (End, 
 /// Runs the command towards `goal` as an operator does. `adopt` begins again if it has first returned to
 /// etcd.
 fn complete(model: &mut Model, goal: Server) -> End {
-    let is_resumed = !model.observe(&[], false).is_ready_to_move(model.record.is_some());
+    let is_resumed = !model
+        .observe(&[], false)
+        .is_ready_to_migrate(model.record.is_some());
     match run(model, goal, None).0 {
         End::Done(Server::Etcd, 0) if goal == Server::Kelson && is_resumed => run(model, goal, None).0,
         end => end,
@@ -198,7 +200,7 @@ fn either_command_ends_the_outage(model: &Model, case: &str) {
 }
 
 #[test]
-fn a_round_trip_moves_every_member() {
+fn a_round_trip_migrates_every_member() {
     for (shape, seed) in SHAPES.into_iter().zip(0..) {
         let mut model = cluster_before(Server::Etcd, shape, seed);
         for goal in [Server::Etcd, Server::Kelson, Server::Etcd] {
@@ -380,7 +382,7 @@ fn a_wrong_hash_of_a_minority_keeps_kelson() {
 }
 
 #[test]
-fn an_outage_long_after_the_move_makes_no_command_turn() {
+fn an_outage_long_after_the_migration_makes_no_command_turn() {
     for goal in [Server::Kelson, Server::Etcd] {
         let mut model = cluster_before(Server::Etcd, (3, 0), 0);
         complete(&mut model, goal);
