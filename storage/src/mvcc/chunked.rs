@@ -7,15 +7,15 @@ use std::collections::VecDeque;
 /// pause.
 const CHUNK_ITEMS: usize = 4096;
 
-/// Items numbered from 0 since the list began. Appending never copies what is there (but the list of chunks,
-/// 24 bytes per 4,096 items), cutting off frees whole chunks.
+/// A list whose items are numbered from 0. An item keeps its number when older items are dropped. Appending
+/// never copies items, only the list of chunks (24 bytes per 4,096 items). Truncation frees whole chunks.
 ///
-/// What must stay true: chunk `i` holds the numbers from `(dropped + i) * CHUNK_ITEMS` on, and all but the
-/// last are full.
+/// Invariant: chunk `i` holds the items from number `(dropped + i) * CHUNK_ITEMS` on, and every chunk except
+/// the last is full.
 #[derive(Debug)]
 pub(super) struct Chunked<T> {
     chunks: VecDeque<Vec<T>>,
-    /// Chunks cut off so far.
+    /// The number of chunks that have been dropped from the front.
     dropped: u64,
     /// The next item's number.
     len: u64,
@@ -31,7 +31,7 @@ impl<T: Copy> Chunked<T> {
         }
     }
 
-    /// The next item's number: how many there ever were.
+    /// The number of items ever pushed, including dropped ones. It is also the next item's number.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
@@ -57,7 +57,7 @@ impl<T: Copy> Chunked<T> {
         self.len += 1;
     }
 
-    /// The item with this number; none when it is cut off or not there yet.
+    /// Returns the item with this number; `None` if it has been dropped or not yet pushed.
     pub(crate) fn item(&self, number: u64) -> Option<T> {
         let (chunk, at) = split(number);
         let chunk = usize::try_from(chunk.checked_sub(self.dropped)?).ok()?;

@@ -13,29 +13,32 @@ use crate::revision::Revision;
 /// Links from records to their predecessors, for the main revisions from `first_main` up to the newest.
 #[derive(Debug)]
 pub struct History {
-    /// The oldest main revision that is known.
+    /// The oldest main revision whose links are stored.
     first_main: u64,
     /// The main revision after the newest.
     next_main: u64,
-    /// The oldest main revision from which on it is known which records are deletions.
+    /// From this main revision on, the deletion bit of each link is exact. The index file does not store that
+    /// bit, so it is unknown for the links that were loaded from the file.
     deletions_from: u64,
-    /// Main revision `m` has number `m - base_main` in `starts`.
+    /// The main revision that has item number 0 in `starts`.
     base_main: u64,
-    /// For each main revision, where its links start. They end where the next one's start.
+    /// For each main revision, the number of its first link in `links`. Its links end where those of the next
+    /// main revision start.
     starts: Chunked<u64>,
     /// One link per record.
     links: Chunked<Link>,
 }
 
-/// A revision in 12 bytes; main 0 says there is none (the first write is revision 2). The highest bit, which
-/// no revision has, says that the record which has this link is a deletion.
+/// The revision of the previous record, packed into 12 bytes. A main revision of 0 means that there is no
+/// previous record (the first write is revision 2). No revision uses the highest bit, so that bit marks the
+/// record that owns the link as a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Link([u32; 3]);
 
 const DELETION: u32 = 1 << 31;
 
 impl History {
-    /// No records yet; `first_main` is the next main revision expected.
+    /// Creates an empty history. `first_main` is the main revision of the first record that will be pushed.
     pub fn new(first_main: u64) -> Self {
         Self {
             first_main,
@@ -47,12 +50,15 @@ impl History {
         }
     }
 
-    /// Adds the record at `revision`, whose key's record before was `previous`.
+    /// Adds the record at `revision`. `previous` is the preceding record of the same key.
     ///
-    /// Records come in the order of history. Every main revision has a record until a compaction takes it
-    /// away, so a gap says that what came before it was compacted: the history begins anew behind a gap, and
-    /// nobody may ask for what is older. Missing subs are filled in. A record before [`History::first_main`]
-    /// is ignored; start with the main after the compact revision to have all leftovers ignored.
+    /// Records must be pushed in revision order. Every main revision has at least one record until a
+    /// compaction deletes it, so a skipped main revision means that everything before it was compacted. The
+    /// history then restarts at `revision`, and drops its older links. Skipped sub revisions get an empty
+    /// link.
+    ///
+    /// A record before [`History::first_main`] is ignored. Recovery uses this to skip the rows that survived
+    /// a compaction: it starts the history just after the compact revision.
     ///
     /// # Panics
     ///
@@ -61,11 +67,11 @@ impl History {
         self.push_link(revision, Link::from(previous));
     }
 
-    /// As [`History::push`], for a record that deletes its key.
+    /// Like [`History::push`], for a tombstone.
     ///
     /// # Panics
     ///
-    /// As [`History::push`].
+    /// When `revision` is not after the record pushed last.
     pub fn push_deletion(&mut self, revision: Revision, previous: Option<Revision>) {
         let Link([high, low, sub]) = Link::from(previous);
         self.push_link(revision, Link([high | DELETION, low, sub]));
@@ -88,24 +94,26 @@ impl History {
         self.links.push(link);
     }
 
-    /// The record of the same key before the one at `revision`. None when there was none, when it is before
-    /// [`History::first_main`]'s knowledge, or when there is no record at `revision`.
+    /// Returns the revision of the preceding record of the same key. Returns `None` if the key had no earlier
+    /// record, if `revision` is before [`History::first_main`], or if there is no record at `revision`.
     pub fn previous(&self, revision: Revision) -> Option<Revision> {
         self.link(revision)?.revision()
     }
 
-    /// Whether the record at `revision` is a deletion. Only for those from [`History::deletions_from`] on.
+    /// Whether the record at `revision` is a deletion. The answer is exact only from
+    /// [`History::deletions_from`] on.
     pub fn is_deletion(&self, revision: Revision) -> bool {
         self.link(revision)
             .is_some_and(|Link([high, ..])| high & DELETION != 0)
     }
 
-    /// The oldest main revision from which on it is known which records are deletions.
+    /// The oldest main revision for which [`History::is_deletion`] is exact.
     pub fn deletions_from(&self) -> u64 {
         self.deletions_from.max(self.first_main)
     }
 
-    /// It is not known which of the records so far are deletions.
+    /// Declares the deletion bits of all links so far unknown. The reader of the index file calls this,
+    /// because the file does not store them.
     pub fn forget_deletions(&mut self) {
         self.deletions_from = self.next_main;
     }
@@ -113,12 +121,14 @@ impl History {
     /// Makes [`History::is_deletion`] true for every record before [`History::deletions_from`] that may be a
     /// deletion, so that a compaction need not read the others. `index` has the newest record of each key.
     ///
-    /// A live key's records since its creation are puts, and so is the record before a tombstone.
+    /// Two facts rule out most records: all records of a live key since its creation are puts, and the record
+    /// directly before a tombstone is a put.
     pub(crate) fn mark_possible_deletions(&mut self, index: &IndexRoot) {
         if self.deletions_from() == self.first_main {
             return;
         }
-        // This sequential pass spares most keys the cache misses of following their links.
+        // Following a key's links costs a cache miss per link. This sequential pass finds the revisions at
+        // which a key may have been created again, so that the other live keys can be skipped.
         let supersedes: Vec<bool> = self
             .mains()
             .map(|main| {
@@ -159,7 +169,7 @@ impl History {
         self.links.item(self.number_of(revision)?)
     }
 
-    /// The place of a record's link in `links`.
+    /// Returns the number of the record's link in `links`.
     fn number_of(&self, revision: Revision) -> Option<u64> {
         if revision.main < self.first_main || revision.main >= self.next_main {
             return None;
@@ -170,8 +180,7 @@ impl History {
         (number < end).then_some(number)
     }
 
-    /// How many records there are at the main revision `main`: their subs are below this. 0 when its links
-    /// are not known.
+    /// Returns the number of records at the main revision `main`, or 0 if its links are not stored.
     pub fn links(&self, main: u64) -> u64 {
         if main < self.first_main || main >= self.next_main {
             return 0;
@@ -181,13 +190,13 @@ impl History {
         self.starts.item(at).map_or(0, |start| end - start)
     }
 
-    /// How many records there are after the main revision `main`, of those whose links are known.
+    /// Returns the number of stored links after the main revision `main`.
     pub fn links_after(&self, main: u64) -> u64 {
         let at = (main + 1).max(self.first_main) - self.base_main;
         self.starts.item(at).map_or(0, |start| self.links.len() - start)
     }
 
-    /// Adds all records of `newer`, which must be after those here.
+    /// Appends the links of `newer`, whose revisions must all be later than those of this history.
     pub fn append(&mut self, newer: &Self) {
         for main in newer.mains() {
             for sub in 0..newer.links(main) {
@@ -201,8 +210,8 @@ impl History {
         }
     }
 
-    /// Forgets the links of all main revisions before `main`. Links that point before it stay: whether the
-    /// record they name was compacted is for the reader to know.
+    /// Drops the links of all main revisions before `main`. A remaining link can still point to an older
+    /// record, so the caller of [`History::previous`] must allow for that record having been compacted.
     pub fn truncate_before(&mut self, main: u64) {
         if main <= self.first_main {
             return;
@@ -234,7 +243,8 @@ impl History {
         self.starts.heap_bytes() + self.links.heap_bytes()
     }
 
-    /// Makes `main` the newest main revision, if it is not yet.
+    /// Starts the links of `main`, unless they are started already. If main revisions were skipped, the
+    /// history restarts at `main`.
     fn open_main(&mut self, main: u64) {
         if main < self.next_main {
             return;

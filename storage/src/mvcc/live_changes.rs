@@ -2,61 +2,65 @@
 //! not scan the range.
 //!
 //! The index counts keys at the current revision. The count at an older revision `r` is that count minus
-//! [`LiveChanges::count_delta_since`]: the keys created after `r` less the keys deleted after `r`. The index
-//! file preserves the log across a restart.
+//! [`LiveChanges::count_delta_since`], which is the number of keys created after `r` minus the number deleted
+//! after `r`. For example, if a range has 10 keys now, and since `r` three were created and one was deleted,
+//! it had 10 - (3 - 1) = 8 keys at `r`. The index file preserves the log across a restart.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-/// Most changes remembered. A count looks at each change after its revision, so this also bounds a count's
-/// work.
+/// Maximum number of changes in the log. A count examines each change after its revision, so this also bounds
+/// the work of a count.
 pub const LIVE_CHANGES_MAX: usize = 64 * 1024;
 
-/// Most bytes of keys remembered.
+/// Maximum total size of the keys in the log, in bytes.
 pub const LIVE_CHANGES_KEY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The newest creations and deletions of keys, in order. Knows every one after `complete_after`.
+/// The newest creations and deletions of keys, in revision order. All changes after `complete_after` are
+/// present.
 ///
-/// They are in chunks that a clone shares, so that it takes microseconds: the state is locked meanwhile.
+/// The changes are stored in chunks that clones share. A clone therefore takes microseconds, which matters
+/// because it is made under the store's state lock.
 #[derive(Clone, Debug)]
 pub struct LiveChanges {
-    /// None is empty, and only the last one grows.
+    /// No chunk is empty, and only the last one grows.
     chunks: VecDeque<Arc<Vec<Change>>>,
-    /// Changes of the first chunk that are forgotten.
+    /// The number of changes at the start of the first chunk that have been removed from the log.
     forgotten: usize,
-    /// Changes that are not.
+    /// The number of changes in the log.
     len: usize,
-    /// Where the next keys of the last chunk go.
+    /// The unused part of the buffer that stores the keys of the last chunk.
     buffer: BytesMut,
-    /// Bytes of the keys of all changes that are not forgotten.
+    /// Total size of the keys in the log, in bytes.
     key_bytes: usize,
     /// All changes with a main revision above this are here.
     complete_after: u64,
 }
 
-/// A key came or went.
+/// The creation or deletion of a key.
 #[derive(Clone, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Change {
     /// The main revision of its record.
     pub main: u64,
-    /// Created, or else deleted.
+    /// `true` for a creation, `false` for a deletion.
     pub created: bool,
-    /// Our own copy: a slice of the log entry would keep the whole entry alive.
+    /// A copy of the key. A slice of the Raft log entry would keep that whole entry in memory.
     pub key: Bytes,
 }
 
-/// Most changes of a chunk. One is copied when the state goes on after a clone.
+/// Maximum number of changes per chunk. The first push after a clone copies the last chunk, so chunks are
+/// small.
 const CHANGES_PER_CHUNK: usize = if cfg!(test) { 4 } else { 512 };
 
-/// Bytes of the buffer that the keys of a chunk share. They come and go together, so that one each would only
-/// cost its allocation.
+/// Size of the buffer that the keys of one chunk share. They are freed together, so separate allocations
+/// would gain nothing.
 const KEYS_BUFFER_BYTES: usize = 16 * 1024;
 
 impl LiveChanges {
-    /// No changes since main revision `present`.
+    /// Creates an empty log for a store at main revision `present`.
     pub fn new(present: u64) -> Self {
         Self {
             chunks: VecDeque::new(),
@@ -68,8 +72,8 @@ impl LiveChanges {
         }
     }
 
-    /// Adds the creation (or else the deletion) of `key` at main revision `main`. A put to a key that exists
-    /// is neither.
+    /// Records that `key` was created or deleted at main revision `main`. A put to an existing key changes no
+    /// count, and must not be recorded.
     ///
     /// # Panics
     ///
@@ -111,7 +115,7 @@ impl LiveChanges {
         }
         self.len -= 1;
         self.key_bytes -= oldest.key.len();
-        // The other changes of this main revision are useless now: a count at the one before needs them all.
+        // A count at an earlier revision would need the removed change, so the log can no longer serve one.
         self.complete_after = oldest.main;
         Some(oldest)
     }
@@ -126,20 +130,21 @@ impl LiveChanges {
         self.complete_after
     }
 
-    /// The main revision of the newest change, or where there is none, the one that no change is known after.
+    /// The main revision of the newest change, or [`LiveChanges::complete_after`] if the log is empty.
     pub fn newest(&self) -> u64 {
         let last = self.chunks.back().and_then(|last| last.last());
         last.map_or(self.complete_after, |change| change.main)
     }
 
-    /// Changes a count at main revision `main` would look at; none when they are not all known.
+    /// Returns the number of changes after main revision `main`, which is the work that a count at `main`
+    /// takes. Returns `None` if the log does not reach back that far.
     pub fn changes_since(&self, main: u64) -> Option<usize> {
         (main >= self.complete_after).then(|| self.after(main).map(<[Change]>::len).sum())
     }
 
-    /// Keys of `[start, end)` created after main revision `main` less those deleted after it: the count at
-    /// `main` is the present count minus this. None when the changes since `main` are not all known. `end`
-    /// none is no end.
+    /// Returns the number of keys in `[start, end)` that were created after main revision `main`, minus the
+    /// number that were deleted after it. An `end` of `None` means no upper bound. Returns `None` if the log
+    /// does not reach back to `main`.
     pub fn count_delta_since(&self, main: u64, start: &[u8], end: Option<&[u8]>) -> Option<i64> {
         if main < self.complete_after {
             return None;
@@ -153,15 +158,15 @@ impl LiveChanges {
         Some(delta)
     }
 
-    /// The changes after main revision `main`, which is not before `complete_after`: so none of them is
-    /// forgotten.
+    /// Returns the changes after main revision `main`. `main` must be at least `complete_after`, so that the
+    /// result includes no change that was removed from the log.
     fn after(&self, main: u64) -> impl Iterator<Item = &[Change]> {
         let is_before = move |change: &Change| change.main <= main;
         let first = self
             .chunks
             .partition_point(|chunk| chunk.last().is_some_and(is_before));
         let chunks = self.chunks.range(first..);
-        // Only the first of them can begin before.
+        // Only the first of these chunks can start with changes at or before `main`.
         chunks.map(move |chunk| &chunk[chunk.partition_point(is_before)..])
     }
 }

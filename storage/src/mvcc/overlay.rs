@@ -1,7 +1,8 @@
-//! [`Overlay`]: the newest records in memory, by revision.
+//! [`Overlay`]: the newest records in memory, by revision. A lookup tries the overlay first, and then the database.
 //!
-//! Records that the database does not hold yet are never evicted. The others are a cache for readers and
-//! watchers, bounded in bytes.
+//! Apply adds each new record here, and a checkpoint writes it to the database later. Until then the overlay
+//! has the only copy that readers can reach, so the record is never evicted. Records that have been written
+//! remain as a cache for readers and watchers, up to a limit in bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,16 +10,16 @@ use std::sync::Arc;
 use crate::revision::Revision;
 use crate::tables::Row;
 
-/// Bytes counted for a record besides its encoding: row, reference counts, slot.
+/// Memory that a record takes in addition to its encoding: the `Row`, its reference counts and its slot.
 const ROW_OVERHEAD_BYTES: usize = 96;
 
-/// Room for this many records in a revision that has more than one: a cache line of pointers. Few
-/// transactions write more, and growing there one by one would copy the list again and again.
+/// Initial capacity for a revision with several records, which is one cache line of pointers. Few
+/// transactions write more keys, so the vector rarely has to grow.
 const SLOT_ROWS: usize = 8;
 
-/// Records of contiguous main revisions, so that finding one is arithmetic.
+/// The records of consecutive main revisions, one slot per revision, so that a lookup needs no search.
 pub struct Overlay {
-    /// Main revision of the front slot; with no slots, of the next record.
+    /// The main revision of the first slot or, if there are no slots, of the next record.
     first_main: u64,
     slots: VecDeque<Slot>,
     bytes: usize,
@@ -118,7 +119,8 @@ impl Overlay {
         self.first_main
     }
 
-    /// Records from `from` on, in order; those before [`Overlay::first_main`] are not among them.
+    /// Iterates over the records from `from` on, in order. Records before [`Overlay::first_main`] have been
+    /// evicted, and are skipped.
     pub fn from(&self, from: Revision) -> impl Iterator<Item = (Revision, &Arc<Row>)> {
         let first = from.main.max(self.first_main);
         let skipped = usize::try_from(first - self.first_main).unwrap_or(usize::MAX);
@@ -137,7 +139,7 @@ impl Overlay {
         self.written
     }
 
-    /// Bytes of records that are in memory alone.
+    /// Memory taken by the records that are not yet in the database.
     pub fn unwritten_bytes(&self) -> usize {
         self.unwritten_bytes
     }
@@ -148,7 +150,8 @@ impl Overlay {
         self.unwritten_bytes - self.unwritten_rows * ROW_OVERHEAD_BYTES
     }
 
-    /// Notes that the database holds everything up to main revision `main`.
+    /// Records that the database holds everything up to main revision `main`, which allows those records to
+    /// be evicted.
     pub fn mark_written(&mut self, main: u64) {
         assert!(main >= self.written, "the written revision decreased");
         let newly = usize::try_from(main - self.written).unwrap_or(usize::MAX);
@@ -162,7 +165,8 @@ impl Overlay {
         self.trim();
     }
 
-    /// Drops the oldest records that the database holds until the rest fits.
+    /// Evicts the oldest records until the overlay is within its limit, or until only unwritten records
+    /// remain.
     fn trim(&mut self) {
         while self.bytes > self.bytes_max && self.first_main <= self.written {
             let Some(slot) = self.slots.pop_front() else {

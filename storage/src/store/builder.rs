@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::hash::rolling::RollingHash;
 use super::index_file::{self, Moment};
 use super::leases::Leases;
-use super::recovery::{FIRST_REVISION, add_the_rest};
+use super::recovery::{FIRST_REVISION, hash_non_key_state};
 use super::sessions::Sessions;
 use super::state::encode_extras;
 use crate::auth::Auth;
@@ -216,7 +216,7 @@ impl Builder {
         self.hash.replace_auth(None, (auth, level));
         let leases = leases.iter().map(|(id, ttl)| (*id, *ttl));
         let restored = Leases::restore(leases.clone()).with_checkpoints(checkpoints.clone());
-        add_the_rest(&mut self.hash, &restored, &meta);
+        hash_non_key_state(&mut self.hash, &restored, &meta);
         meta.hash = self.hash.value();
         self.batch.leases_put = leases.map(|(id, ttl)| LeaseRow { id, ttl }).collect();
         self.batch.meta = meta;

@@ -18,8 +18,9 @@ struct Inner {
     batches: VecDeque<Arc<EventBatch>>,
     bytes: usize,
     began_at: Option<u64>,
-    /// The number of newest batches that fit into half of the ring, but at least one, and their bytes. Each
-    /// push updates them, because every report to a peer asks for [`EventRing::oldest_lasting`].
+    /// The number of newest batches that fit into half of the ring (at least one), and their size in bytes.
+    /// They are updated on each push rather than computed on demand, because every health report to a peer
+    /// calls [`EventRing::oldest_lasting`].
     lasting: usize,
     lasting_bytes: usize,
 }
@@ -100,8 +101,9 @@ impl EventRing {
         self.inner.lock().batches.front().map(|batch| batch.revision)
     }
 
-    /// Returns the oldest revision that the ring will still hold after it has taken in half of its capacity;
-    /// `None` if it is empty. The newest revision counts as such whatever its size.
+    /// Returns the oldest revision that is not about to be evicted: it will still be in the ring after new
+    /// events have filled another half of the capacity. The newest revision always qualifies, whatever its
+    /// size. Returns `None` if the ring is empty.
     pub fn oldest_lasting(&self) -> Option<u64> {
         self.inner.lock().oldest_lasting().map(|batch| batch.revision)
     }

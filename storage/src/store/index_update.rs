@@ -11,16 +11,17 @@ use super::newest_records::NewestRecords;
 use crate::mvcc::index::{Index, IndexRoot, KeyMeta};
 use crate::revision::Revision;
 
-/// An old index, and how the rows of a snapshot differ from it.
+/// An old index, and the differences between it and the rows of a snapshot.
 pub(super) struct IndexUpdate {
     old: IndexRoot,
     /// The main revision of `old`.
     revision: u64,
-    /// The snapshot's puts up to `revision`.
+    /// The revisions of the snapshot's puts up to `revision`. An entry of `old` that is in this set still has
+    /// its row.
     puts: RevisionSet,
     /// The snapshot's tombstones that are entries of `old`.
     tombstones: RevisionSet,
-    /// The snapshot's other rows.
+    /// The snapshot's remaining rows, mostly those after `revision`. They are inserted into the new index.
     others: NewestRecords,
 }
 
@@ -36,7 +37,8 @@ impl IndexUpdate {
         }
     }
 
-    /// Adds the snapshot's next row. `previous` is the row that it supersedes, if the snapshot may have that.
+    /// Adds the snapshot's next row, in revision order. `previous` is the revision of the row that it
+    /// supersedes, if that row may be in the snapshot.
     pub(super) fn push(&mut self, key: &[u8], meta: KeyMeta, previous: Option<Revision>) {
         let is_old = meta.modified.main <= self.revision;
         if is_old && meta.live {
@@ -77,11 +79,12 @@ impl IndexUpdate {
     }
 }
 
-/// A sparse bitmap of revisions. It takes 16 bytes for up to 32 neighbouring ones.
+/// A sparse bitmap of revisions. It takes 16 bytes for up to 32 consecutive revisions.
 #[derive(Default)]
 struct RevisionSet {
-    /// Two sorted lists of words, each behind the two parts of its address. The first list packs the main
-    /// revisions of sub revision 0, and the second packs the further sub revisions of transactions.
+    /// Two sorted lists of `(main, sub, bits)`, where `main` and `sub` are the address of the 32 bits. The
+    /// first list holds the revisions with `sub` 0, with one bit per main revision. The second holds the
+    /// other changes of multi-key revisions, with one bit per sub revision.
     lists: [Vec<(u64, u32, u32)>; 2],
 }
 

@@ -35,6 +35,8 @@ mod budget_tests;
 mod builder;
 mod checkpoint;
 pub mod event_ring;
+#[cfg(test)]
+mod example_tests;
 mod hash;
 mod history;
 mod index_file;
@@ -213,17 +215,18 @@ pub struct Store {
     options: StoreOptions,
     log_end: u64,
     opening: Opening,
-    /// Effects of the commands run under the state lock, delivered once it is released.
+    /// Effects of the commands run under the state lock. They are delivered after the lock is released.
     effects: Vec<Effect>,
 }
 
 /// The data shared by the store, its readers and the checkpointer.
 struct Shared {
-    /// Held while one log entry is applied. Between entries it has the position of an entry that a fault has
-    /// left partly applied, if there is one.
+    /// The entry lock, which is held while one log entry is applied. Its value is `None` between entries,
+    /// unless a fault left an entry partly applied; it then holds that entry's position.
     entry: Mutex<Option<LogPosition>>,
     state: StateLock,
-    /// Copies of what every write request checks, so that its thread does not wait for apply.
+    /// These four fields are copies of state that every write request checks. Reading a copy does not wait
+    /// for the state lock, which apply may hold.
     is_auth_enabled: AtomicBool,
     allows_compression: AtomicBool,
     has_timeline: AtomicBool,
@@ -241,6 +244,7 @@ struct Shared {
 }
 
 impl Shared {
+    /// Updates the lock-free copies of the flags in `state`.
     fn copy_switches(&self, state: &state::State) {
         self.is_auth_enabled
             .store(state.auth.is_enabled(), Ordering::Release);
@@ -261,6 +265,8 @@ impl Store {
         let log_end = tables.meta()?.log_end;
         let index_file = index_file::Reader::open(&*disk, &options.database);
         let keys = disk.encoding().keys;
+        // An index file is stale if it is not encrypted with the currently active key. If the file cannot be
+        // read while encryption is on, it is assumed to be stale.
         let is_stale = match &index_file {
             Ok(reader) => reader
                 .as_ref()
@@ -270,7 +276,8 @@ impl Store {
         let (mut state, opening) =
             recovery::recover(Arc::new(tables), index_file, None, options.cache.overlay, 0)?;
         if is_stale {
-            // It has the names of the keys, and the next one may not be written for a long time.
+            // The file contains the names of all keys, and its replacement may not be written for a long
+            // time. So it must not stay on disk in plain text or under a retired encryption key.
             index_file::remove_durably(&*disk, &options.database)?;
             state.index_file = None;
         }
@@ -307,8 +314,8 @@ impl Store {
         self.replace_indexed(tables, None)
     }
 
-    /// As [`Store::replace`]. With the snapshot's `index`, it reads no row, so the caller should start
-    /// [`Checkpointer::check_rows`]. An index that does not match the snapshot's hash is ignored.
+    /// Like [`Store::replace`]. If the snapshot's `index` is given, no row is read, so the caller should
+    /// start [`Checkpointer::check_rows`]. An index that does not match the snapshot's hash is ignored.
     pub fn replace_indexed(
         &mut self,
         tables: Tables,
@@ -327,6 +334,7 @@ impl Store {
             };
             (old.generation + 1, shortcut)
         };
+        // The index file describes the old database, and a restart must not combine it with the new one.
         index_file::remove(&*self.shared.disk, &self.shared.database)?;
         let overlay_bytes = self.options.cache.overlay;
         let (state, _) = recovery::recover(Arc::new(tables), Ok(None), shortcut, overlay_bytes, generation)?;
@@ -347,6 +355,7 @@ impl Store {
             (current.operations, current.put_bytes) = (old.operations, old.put_bytes);
             old
         };
+        // Freeing the old state can take long, so it happens after all locks are released.
         drop(entry);
         drop(old);
         Ok(())
@@ -408,7 +417,8 @@ impl Store {
         // The entry lock keeps the checkpointer out while the state lock is released. A checkpoint would
         // otherwise store a part of this entry under the position of the previous one.
         let mut entry = self.shared.entry.lock();
-        // An early return releases the lock, so the position keeps the checkpointer out from then on.
+        // If a fault ends this function early, the lock is released with the position still set. That stops
+        // the checkpointer from writing the partly applied entry.
         *entry = Some(at);
         let is_long = batch.is_long();
         let mut proposals = batch.proposals.into_iter();
@@ -509,9 +519,10 @@ impl Store {
         hash::content::digest(&self.shared, earlier)
     }
 
-    /// Makes a store that has replayed etcd's log the first state of a Kelson cluster, with the position and
-    /// members of `start`. It discards all that depends on where the replay began, so stores with the same
-    /// data and `content` get the same rolling hash. Only a new [`Checkpointer`] writes the result.
+    /// Turns a store that has replayed etcd's log into the initial state of a Kelson cluster, with the
+    /// position and members of `start`. It discards everything that depends on where the replay began, so
+    /// stores with the same data and `content` get the same rolling hash. To write the result, create a new
+    /// [`Checkpointer`].
     ///
     /// # Panics
     /// If the store has members, or is not at the index of `start`.

@@ -1,5 +1,10 @@
-//! [`Pins`]: the revisions that long reads still need. A compaction waits for them before it deletes their
-//! records, until they end or are expired.
+//! [`Pins`]: the revisions that long reads still need.
+//!
+//! A streamed response loads its records while it is sent, so a compaction could delete records that it has
+//! not sent yet. The read therefore *pins* its revision, and a compaction beyond that revision waits before
+//! it deletes rows. A stalled client must not block compaction forever, so the compaction *expires* the pins
+//! if their reads stop advancing or disk space runs short. An expired read fails as compacted when it misses
+//! a record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +18,8 @@ pub(super) struct Pins {
     at: Mutex<BTreeMap<u64, usize>>,
     /// Pins below this revision protect nothing: a compaction has stopped waiting for them.
     expired_below: AtomicU64,
-    /// The oldest revision whose read has advanced since a compaction last asked.
+    /// The oldest pinned revision whose read has made progress since [`Pins::has_advanced_below`] was last
+    /// called.
     advanced: Mutex<Option<u64>>,
     /// The compaction that was waiting at its last step.
     pub(super) waiting: Mutex<Option<WaitingCompaction>>,
@@ -82,7 +88,7 @@ impl Pin {
         *advanced = Some(advanced.map_or(self.revision, |other| other.min(self.revision)));
     }
 
-    /// Whether every compaction beyond the pinned revision has waited so far.
+    /// Whether the pin still protects its records, because it has not been expired.
     pub(crate) fn holds(&self) -> bool {
         self.revision >= self.pins.expired_below.load(Ordering::SeqCst)
     }
@@ -91,6 +97,7 @@ impl Pin {
 impl Drop for Pin {
     fn drop(&mut self) {
         let mut at = self.pins.at.lock();
+        debug_assert!(at.contains_key(&self.revision), "a pin was released twice");
         if let Some(reads) = at.get_mut(&self.revision) {
             *reads -= 1;
             if *reads == 0 {

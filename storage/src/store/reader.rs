@@ -28,10 +28,11 @@ use crate::mvcc::range::{Newest, RangeResult, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{DatabaseSize, Row, RowSize, Tables};
 
-/// Most records looked up in memory before the state lock is released to apply.
+/// Maximum number of records that are looked up in memory before the state lock is offered to apply.
 const ROWS_PER_LOCK: usize = 1024;
 
-/// Most records that a prefetch reads concurrently. Large records are in memory together.
+/// Maximum number of records that a prefetch reads concurrently. They are all in memory at once, and can be
+/// large.
 const PREFETCHED_ROWS_MAX: usize = 32;
 
 /// A read handle on the store's current state. It is cheap to clone and can be shared between threads.
@@ -99,13 +100,13 @@ impl StoreReader {
         }
     }
 
-    /// Returns the compaction that waits for long reads, if one does.
+    /// Returns the compaction that is waiting for long reads, if there is one.
     pub fn waiting_compaction(&self) -> Option<WaitingCompaction> {
         *self.shared.pins.waiting.lock()
     }
 
-    /// Makes `compaction` stop waiting. Unlike [`Self::stop_waiting_for_reads`], it spares the reads that
-    /// only a later compaction would wait for.
+    /// Makes `compaction` stop waiting for long reads. Unlike [`Self::stop_waiting_for_reads`], it does not
+    /// affect the reads that only a later compaction would wait for.
     pub fn expire_reads_before(&self, compaction: WaitingCompaction) {
         self.shared.pins.expire_below(compaction.revision);
     }
@@ -115,8 +116,9 @@ impl StoreReader {
         self.shared.state.lock().leases.ttl(id)
     }
 
-    /// Returns what lease `id` is after the log up to index `horizon`, of which `committed` is known to be
-    /// committed. `unapplied` must hold every entry up to `horizon` that the store has not applied.
+    /// Predicts the state of lease `id` once the log is applied up to index `horizon`. The log is known to be
+    /// committed up to index `committed`. `unapplied` must hold every entry up to `horizon` that the store
+    /// has not applied.
     pub fn lease_forecast(
         &self,
         unapplied: &UnappliedLeases,
@@ -127,8 +129,9 @@ impl StoreReader {
         unapplied.forecast(&self.shared.state.lock(), id, committed, horizon)
     }
 
-    /// Returns `None` if, after the log that `unapplied` holds, no later leader can find a checkpoint that
-    /// shortens lease `id`. Otherwise it returns the remaining TTL in seconds, or `i64::MAX` if that is open.
+    /// Predicts whether lease `id` has a checkpoint of its remaining TTL once the entries in `unapplied` are
+    /// applied. Returns `None` if no later leader can find a checkpoint that shortens the lease. Otherwise it
+    /// returns the remaining TTL in seconds, or `i64::MAX` if the TTL cannot be predicted.
     pub fn lease_checkpoint_forecast(
         &self,
         unapplied: &UnappliedLeases,
@@ -138,7 +141,8 @@ impl StoreReader {
         unapplied.checkpoint(&self.shared.state.lock(), id, committed)
     }
 
-    /// Returns the feature level after the log that `unapplied` holds; `None` if only apply can tell.
+    /// Predicts the feature level once the entries in `unapplied` are applied; `None` if it cannot be
+    /// predicted.
     pub fn feature_level_forecast(&self, unapplied: &UnappliedLeases) -> Option<FeatureLevel> {
         unapplied.level(&self.shared.state.lock())
     }
@@ -440,7 +444,8 @@ impl Shared {
             tables = Some(Arc::clone(&state.tables));
             MutexGuard::unlock_fair(state);
         }
-        // What the overlay has dropped, the database holds, in history order: neighbours share its pages.
+        // Records that are not in the overlay are in the database. Read them in revision order, because
+        // neighboring revisions share pages.
         written.sort_unstable();
         let (revisions, places): (Vec<_>, Vec<_>) = written.into_iter().unzip();
         if let Some(tables) = tables {
@@ -580,11 +585,14 @@ impl ReadView {
         let Some(read) = self.reading().range_within(range, allowance)? else {
             return Ok(None);
         };
+        // At the view's own revision the index snapshot decides which keys exist. If all of their records
+        // were found, no compaction can have affected the result.
         let is_incomplete = read.lost.is_some() || read.gone.is_some();
         if at == self.revision && !is_incomplete {
             return Ok(Some(read.result));
         }
-        // Only now: a compaction may have cut the history while it was walked.
+        // Check the compact revision again, after the read. A compaction may have dropped history links or
+        // rows meanwhile, and keys would then be missing from the result without an error.
         let state = self.shared.state.lock();
         if state.compacted > Some(at) {
             return Err(Rejected::Compacted.into());
@@ -682,6 +690,8 @@ impl ReadView {
         }
     }
 
+    /// Converts a failed evaluation into an error. A missing record means corruption, unless a compaction has
+    /// passed this view.
     fn explain(&self, undecided: Undecided) -> ReadError {
         match undecided {
             Undecided::Rejected(rejected) => rejected.into(),

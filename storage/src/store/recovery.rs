@@ -1,7 +1,9 @@
 //! Recovery: rebuilds the in-memory state from a checkpoint, and verifies it against the checkpoint's rolling
 //! hash.
 //!
-//! If the index file is usable, only the rows after its revision are read. Otherwise all rows are.
+//! If the [index file](super::index_file) is usable, only the rows after its revision are read. Otherwise all
+//! rows are. The caller then replays the Raft log from the checkpoint's position. [`super::checkpoint`] has
+//! an example.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -53,7 +55,7 @@ pub(super) enum Shortcut {
     Update(Box<IndexUpdate>),
 }
 
-/// What is made again from rows, or from an index file and the rows after it.
+/// The parts of the state that are derived from the rows, or from an index file and the rows after it.
 struct Rebuilt {
     index: Index,
     history: History,
@@ -65,12 +67,13 @@ struct Rebuilt {
     opening: Opening,
 }
 
-/// Why there is no state.
+/// Why an attempt to rebuild the state failed.
 enum Failure {
-    /// The member's own.
+    /// The database could not be read, so no other attempt can succeed.
     Fault(Fault),
-    /// Why what was read is not the state of the checkpoint.
-    Unlike(String),
+    /// The rebuilt state does not match the checkpoint, for this reason. If it came from an index file,
+    /// recovery falls back to reading all rows.
+    Mismatch(String),
 }
 
 impl From<Fault> for Failure {
@@ -81,7 +84,7 @@ impl From<Fault> for Failure {
 
 impl From<Unfit> for Failure {
     fn from(unfit: Unfit) -> Self {
-        Self::Unlike(unfit.to_string())
+        Self::Mismatch(unfit.to_string())
     }
 }
 
@@ -134,11 +137,11 @@ pub(super) fn recover(
                     (Some(rebuilt), None)
                 }
                 Err(Failure::Fault(fault)) => return Err(fault),
-                Err(Failure::Unlike(why)) if meta.compact_scheduled > Some(revision) => (
+                Err(Failure::Mismatch(why)) if meta.compact_scheduled > Some(revision) => (
                     None,
                     Some(format!("a compaction has passed revision {revision}, and {why}")),
                 ),
-                Err(Failure::Unlike(why)) => (None, Some(why)),
+                Err(Failure::Mismatch(why)) => (None, Some(why)),
             }
         }
         Ok(None) => (None, None),
@@ -149,7 +152,7 @@ pub(super) fn recover(
         None => match checkpoint.read_all_rows(shortcut) {
             Ok(rebuilt) => rebuilt,
             Err(Failure::Fault(fault)) => return Err(fault),
-            Err(Failure::Unlike(what)) => return Err(damaged(what)),
+            Err(Failure::Mismatch(what)) => return Err(damaged(what)),
         },
     };
     if unfit.is_some() {
@@ -211,11 +214,11 @@ pub(super) fn recover(
     Ok((state, opening))
 }
 
-/// What a state is rebuilt from.
+/// The content of the database from which the state is rebuilt.
 struct Checkpoint<'a> {
     tables: &'a Tables,
     meta: &'a Meta,
-    /// The part of the rolling hash that only the checkpoint knows.
+    /// The part of the rolling hash that cannot be recomputed from the rows and leases.
     log_hash: RollingHash,
     leases: Vec<LeaseRow>,
     remaining: LeaseCheckpoints,
@@ -247,11 +250,15 @@ impl Checkpoint<'_> {
 
     /// Rebuilds from an index file and the rows after it.
     ///
-    /// The file describes an earlier point in this checkpoint's history. Since then, keys may have gained
-    /// newer rows, which are read. Compaction may have deleted superseded rows, which the index does not
-    /// mention; links, which are truncated here; and tombstones with their keys, which is detected here. A
-    /// key deleted after the file's revision normally still has its tombstone, because compactions keep it.
-    /// If one has not, the key would reappear, and the hash rejects the file.
+    /// The file describes an earlier revision than the checkpoint. Four things may have happened since:
+    ///
+    /// * Keys got newer rows. These rows are read, and replace the file's entries.
+    /// * A compaction deleted superseded rows. The index does not refer to those, and their history links are
+    ///   dropped here.
+    /// * A compaction deleted a tombstone that the file lists. [`Self::has_tombstone`] detects that, and the
+    ///   key is left out.
+    /// * A key was deleted after the file was written. Compactions normally keep its tombstone for this
+    ///   purpose. If one did not, the key would reappear, so the hash differs and the file is rejected.
     fn read_index_file(&self, mut reader: Reader) -> Result<Rebuilt, Failure> {
         let compacted = self.meta.compact_scheduled.unwrap_or(0);
         let revision = reader.revision();
@@ -261,6 +268,8 @@ impl Checkpoint<'_> {
                 .into());
         }
         let mut live_changes = reader.live_changes()?;
+        // The creations and deletions since the file are rebuilt from the rows. A compaction has deleted some
+        // of those rows, so the log can only start at the compact revision.
         if compacted > revision {
             live_changes = LiveChanges::new(compacted);
         }
@@ -278,7 +287,7 @@ impl Checkpoint<'_> {
         let mut history = merged.reader.history()?;
         // Mutant: reads at revisions whose links the file had lost already find nothing there.
         if history.first_main() > compacted.max(FIRST_REVISION) + 1 && !mutant!("incomplete-index-file") {
-            return Err(Failure::Unlike(format!(
+            return Err(Failure::Mismatch(format!(
                 "the index file has no history links before revision {}",
                 history.first_main()
             )));
@@ -317,11 +326,13 @@ impl Checkpoint<'_> {
             ControlFlow::Continue(())
         });
         if let Some(lease) = missing_lease {
-            return Err(Failure::Unlike(format!("a key refers to missing lease {lease}")));
+            return Err(Failure::Mismatch(format!(
+                "a key refers to missing lease {lease}"
+            )));
         }
-        add_the_rest(&mut hash, &leases, self.meta);
+        hash_non_key_state(&mut hash, &leases, self.meta);
         if hash.value() != self.meta.hash {
-            return Err(Failure::Unlike(
+            return Err(Failure::Mismatch(
                 "the rows do not match the checkpoint's hash".into(),
             ));
         }
@@ -356,7 +367,8 @@ impl Checkpoint<'_> {
         Ok(scan)
     }
 
-    /// Whether the tombstone at `revision` has not been compacted.
+    /// Whether the tombstone at `revision` still exists. The database is read only if the tombstone is in the
+    /// range of a compaction that may be unfinished.
     fn has_tombstone(&self, revision: Revision) -> Result<bool, Fault> {
         let compacted = self.meta.compact_scheduled;
         if Some(revision.main) > compacted {
@@ -369,7 +381,8 @@ impl Checkpoint<'_> {
     }
 }
 
-/// The entries of an index file, with newer records in their places.
+/// A merge, in key order, of the entries of an index file (`older`) with those of the rows after it
+/// (`newer`). If both have a key, the newer entry wins.
 struct Merged<'a, N: Iterator> {
     checkpoint: &'a Checkpoint<'a>,
     reader: Reader,
@@ -415,8 +428,9 @@ impl<N: Iterator<Item = Entry>> Merged<'_, N> {
     }
 }
 
-/// Adds to the hash what the rows do not hold.
-pub(super) fn add_the_rest(hash: &mut RollingHash, leases: &Leases, meta: &Meta) {
+/// Adds the state other than keys to the hash: leases, alarms, members, the cluster version, the feature
+/// level and the compact revision.
+pub(super) fn hash_non_key_state(hash: &mut RollingHash, leases: &Leases, meta: &Meta) {
     for (id, ttl) in leases.iter() {
         hash.add_lease(id, ttl);
     }

@@ -1,5 +1,13 @@
 //! [`Sessions`]: command deduplication. It records which commands have been applied, so that one that is
 //! resent after a leader change is applied at most once.
+//!
+//! A command's id has three parts: the *origin* (the member that proposed it), the origin's *session* (which
+//! is higher after each restart), and a sequence number. The table is part of the replicated state, so all
+//! members drop the same copies.
+//!
+//! For example, after the sequence numbers 1, 2 and 5 were applied, a session has `next` = 3 and `above` =
+//! {5}. A second copy of 2 or 5 is dropped, and 3 and 4 are still accepted. If the origin gives up on 3 and
+//! 4, its next command carries `low` = 6, and the session shrinks to a single number again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -117,7 +125,7 @@ impl Session {
         true
     }
 
-    /// Moves `next` over what has been applied out of order.
+    /// Advances `next` past the sequence numbers that were applied out of order.
     fn join(&mut self) {
         while !self.above.is_empty() && self.above.remove(&self.next) {
             self.next += 1;

@@ -1,4 +1,7 @@
 //! [`State`]: the replicated state in memory, and its encoding as checkpoint metadata.
+//!
+//! A "level" below is the cluster's [`FeatureLevel`]: the replicated number that says which commands and
+//! formats every member understands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,8 +35,9 @@ use crate::revision::{LogPosition, Revision};
 use crate::sys::budget;
 use crate::tables::{Meta, Row, Tables};
 
-/// Everything that apply changes. At most one revision is in progress (in `events`). Unless `settled_root` is
-/// set, that is only while the state lock is held.
+/// Everything that apply changes. At most one revision is in progress, and its changes are in `events`. Other
+/// threads see a revision in progress only if a long command releases the state lock, and `settled_root` is
+/// then set.
 pub(super) struct State {
     pub applied: Option<LogPosition>,
     pub membership: Option<(Option<LogPosition>, Bytes)>,
@@ -44,12 +48,14 @@ pub(super) struct State {
     /// The newest compaction whose dead rows are durably deleted, except for a few tombstones that the index
     /// file needs.
     pub compact_finished: Option<u64>,
-    /// The revision before which such tombstones are durably deleted too; at most `compact_finished`.
+    /// The revision before which those remaining tombstones are durably deleted too; at most
+    /// `compact_finished`.
     pub fully_compacted: Option<u64>,
 
     pub index: Index,
-    /// The index at `revision`, during a command that releases the lock before it ends. Readers must then use
-    /// it, and ignore the rows and links above `revision`. A lease's keys are detached as they are deleted.
+    /// The index as of `revision`, set during a command that releases the lock before it ends. Readers must
+    /// then use this root, and ignore the rows and links above `revision`. The leases have no such snapshot:
+    /// a key is detached from its lease as soon as it is deleted.
     pub settled_root: Option<IndexRoot>,
     /// Index positions of the keys that the next commands put.
     pub key_hints: KeyHints,
@@ -76,7 +82,8 @@ pub(super) struct State {
     pub auth: Arc<Auth>,
     /// The archive's timeline. It needs level 3, and ends when a downgrade below that is enabled.
     pub timeline: Option<Timeline>,
-    /// The id of this history. It needs level 4, and an import starts without one.
+    /// The random id of the cluster's lineage, which a restore replaces. It needs level 4, and imported data
+    /// starts without one.
     pub history_id: Option<HistoryId>,
     pub lease_writers: LeaseWriters,
     pub sessions: Sessions,
@@ -92,7 +99,8 @@ pub(super) struct State {
 
     /// The revision of the index file on disk.
     pub index_file: Option<u64>,
-    /// Incremented whenever a snapshot replaces the state.
+    /// Incremented whenever a snapshot replaces the state. Background work compares it after retaking the
+    /// lock, to detect that its intermediate results belong to the old state.
     pub generation: u64,
 }
 
@@ -253,8 +261,9 @@ impl Records for State {
     fn at_or_below(&self, keys: &[Newest], main: u64) -> Vec<Option<Revision>> {
         let trace = |newest: &Newest| {
             let mut revision = newest.modified;
-            // However often a key has changed since, what was there before it was created is one step away
-            // from that record; which one that is, is known if there was no other at that revision.
+            // Shortcut for a key that was created after `main`: jump to the record that created it, instead
+            // of following the link of every later put. The index has only the main revision of the creation,
+            // so this works only if that revision has a single record.
             if newest.create > main && self.history.links(newest.create) == 1 {
                 revision = Revision::new(newest.create, 0);
             }
@@ -300,9 +309,12 @@ const TIMELINE_TAG: [u8; 8] = (u64::MAX - 1).to_be_bytes();
 /// Precedes the history id in [`Meta::sessions`]. No bump row has this revision.
 const HISTORY_ID_TAG: [u8; 8] = (u64::MAX - 2).to_be_bytes();
 
-/// Encodes the bytes of [`Meta::sessions`]: `feature level u8 | log part of the rolling hash u64 | sessions |
-/// [tag | count u32 | member u64*] | [tag | timeline] | [tag | history id] | [bump row u64 | [auth]]`,
-/// big-endian. A bump row of 0 is none.
+/// Encodes the replicated state that has no field of its own in [`Meta`]. It is all stored in
+/// [`Meta::sessions`], despite that field's name.
+///
+/// The layout is `feature level u8 | log part of the rolling hash u64 | sessions | [tag | count u32 | member
+/// u64*] | [tag | timeline] | [tag | history id] | [bump row u64 | [auth]]`, big-endian. A bump row of 0
+/// means that there is none.
 pub(super) fn encode_extras(
     level: FeatureLevel,
     sessions: &Sessions,
@@ -350,7 +362,7 @@ pub(crate) struct Extras {
 }
 
 impl Extras {
-    /// Decodes those of a checkpoint of `tables`.
+    /// Decodes the extras in `meta`, which was read from `tables`.
     pub(crate) fn of(meta: &Meta, tables: &Tables) -> Result<Self, Fault> {
         Self::decode(&meta.sessions).ok_or_else(|| {
             let what = "the command deduplication table or the users and roles cannot be decoded";

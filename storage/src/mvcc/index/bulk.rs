@@ -1,4 +1,6 @@
-//! Bulk loading: builds a tree bottom-up from sorted entries.
+//! Bulk loading: builds the B+tree of the index bottom-up from sorted entries. It fills the leaves from left
+//! to right, and then adds levels of inner nodes until one root remains. Recovery uses it, because it is
+//! several times faster than inserting each key.
 
 use std::sync::Arc;
 
@@ -9,14 +11,15 @@ use super::keys::{PackedKeys, separator_before};
 use super::leaf::{LEAF_KEYS_MAX, Leaf};
 use super::node::{CHILDREN_ALWAYS, CHILDREN_MAX, Child, Inner, Node, TEXT_BYTES_MAX};
 
-/// Keys put into a leaf: some room is left, or the first writes after a start would split every leaf they
-/// meet.
+/// Keys per loaded leaf. One eighth stays free; otherwise each of the first inserts after a restart would
+/// split a leaf.
 const LEAF_KEYS_LOADED: usize = LEAF_KEYS_MAX / 8 * 7;
 
-/// Children put into an inner node.
+/// Children per loaded inner node, with the same share left free.
 const CHILDREN_LOADED: usize = CHILDREN_MAX / 8 * 7;
 
-/// A finished node and the separator to its left; the leftmost has an empty one.
+/// A finished node, preceded by its separator: the lowest key that the node may hold. The separator of the
+/// leftmost node is empty.
 type Placed = (Vec<u8>, Child);
 
 /// Builds the tree and returns its root.
@@ -60,15 +63,15 @@ fn leaf_of(entries: &[(Bytes, KeyMeta)]) -> Child {
     Child::of(Arc::new(Node::Leaf(Leaf::from_ascending(entries))))
 }
 
-/// One level up.
+/// Groups the nodes of one level under new inner nodes, and returns those parents.
 fn load_inners(level: Vec<Placed>) -> Vec<Placed> {
     let mut parents = Vec::with_capacity(level.len() / CHILDREN_LOADED + 1);
     let mut pending: Vec<Placed> = Vec::with_capacity(CHILDREN_LOADED);
     let mut pending_bytes = 0;
     let mut below = level.into_iter().peekable();
     while let Some(placed) = below.next() {
-        // The last child goes with the others, even one too many: alone it would make a node with a single
-        // child.
+        // The last child joins the current parent even if that parent counts as full. It would otherwise get
+        // a parent of its own, and an inner node must have at least two children.
         let last = below.peek().is_none();
         let full = pending.len() >= CHILDREN_LOADED
             || pending.len() >= CHILDREN_ALWAYS && pending_bytes + placed.0.len() > TEXT_BYTES_MAX;
@@ -83,6 +86,8 @@ fn load_inners(level: Vec<Placed>) -> Vec<Placed> {
     parents
 }
 
+/// Builds one inner node from the `pending` children, and empties `pending`. The first child's separator
+/// becomes the separator of the new node.
 fn inner_of(pending: &mut Vec<Placed>) -> Placed {
     let separators =
         PackedKeys::from_ascending(pending.iter().skip(1).map(|(separator, _)| separator.as_slice()));

@@ -4,36 +4,40 @@
 //! bytes (its head) and its end offset. A search counts the smaller heads, which span four cache lines, and
 //! reads one offset and one suffix to break a tie. The arrays are inline in the node, because at a million
 //! keys every allocation touched costs a cache miss and a TLB miss.
+//!
+//! For example, `/pods/alpha` and `/pods/beta` are stored as the text `/pods/alphabeta`, with a prefix length
+//! of 6, the heads `alph` and `beta`, and the end offsets 11 and 15.
 
 use std::cmp::Ordering;
 
 use crate::sys::prefetch::prefetch;
 
-/// Longest shared prefix that is factored out, in bytes. A key that does not share it makes the node write it
-/// out for every key, so this bounds that rewrite to some tens of KiB even among keys of 1.5 MiB.
+/// Maximum length of the shared prefix, in bytes. Inserting a key that does not share the prefix forces the
+/// node to copy the prefix into every suffix. This limit keeps that copy to some tens of KiB, even if the
+/// keys are 1.5 MiB long.
 pub(super) const PREFIX_BYTES_MAX: usize = 512;
 
-/// Most keys in a node.
+/// Maximum number of keys in a node.
 pub(super) const KEYS_MAX: usize = 64;
 
-/// Bytes of a node's text that a lookup may need, for keys as Kubernetes has them.
+/// Bytes of a node's text that are prefetched for a lookup. This covers a node of typical Kubernetes keys.
 const PREFETCHED_TEXT_BYTES: usize = 512;
 
-/// Head of a place without a key. It sorts behind every key, so that a search need not know how many there
-/// are.
+/// The head of an unused slot. It is never smaller than a key's head, so a search can count the smaller heads
+/// over the whole array, whatever the number of keys.
 const FREE: u32 = u32::MAX;
 
-/// Children that an inner node grows by.
+/// The step by which an inner node's vector of children grows.
 const SLACK_CHILDREN: usize = 8;
 
-/// Bytes that a node's text grows by, at least. Doubling would leave a third of the memory unused.
+/// The step by which a node's text grows, in bytes. Doubling would leave a third of the memory unused.
 const SLACK_TEXT_BYTES: usize = 128;
 
 const FITS_U32: &str =
     "a node's text stays far below 4 GiB: it is split past 16 KiB, and no key is larger than a message";
 
-/// Sorted distinct byte strings. What must stay true: every key starts with the prefix, and suffixes strictly
-/// ascend.
+/// A sorted set of byte strings. Invariants: every key starts with the prefix, and the suffixes are in
+/// strictly ascending order.
 #[derive(Debug)]
 pub(super) struct PackedKeys {
     /// The prefix, then the suffixes in order.
@@ -54,7 +58,7 @@ impl Default for PackedKeys {
 }
 
 impl Clone for PackedKeys {
-    /// A copy with room to grow: it is made because a write is about to happen.
+    /// Copies the keys and reserves spare capacity, because a node is only cloned in order to be changed.
     fn clone(&self) -> Self {
         let mut text = Vec::with_capacity(self.text.len() + SLACK_TEXT_BYTES);
         text.extend_from_slice(&self.text);
@@ -96,7 +100,7 @@ impl PackedKeys {
         self.text.len()
     }
 
-    /// What every key starts with; it may not be the longest such prefix.
+    /// A prefix of every key, though not necessarily the longest one.
     pub(crate) fn prefix(&self) -> &[u8] {
         &self.text[..self.prefix_len]
     }
@@ -111,7 +115,7 @@ impl PackedKeys {
         [self.prefix(), self.suffix(at)].concat()
     }
 
-    /// Asks for the memory outside of the node that a search may need.
+    /// Prefetches the start of the text, which is allocated separately from the node, into the CPU cache.
     pub(crate) fn prefetch_text(&self) {
         prefetch(&self.text[..self.text.len().min(PREFETCHED_TEXT_BYTES)]);
     }
@@ -121,15 +125,15 @@ impl PackedKeys {
         at < self.len && key.strip_prefix(self.prefix()) == Some(self.suffix(at))
     }
 
-    /// Where `key` is, or where it belongs.
+    /// Returns `Ok` with the position of `key`, or `Err` with the position at which it would be inserted.
     pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = self.prefix();
         let Some(suffix) = key.strip_prefix(prefix) else {
             return Err(if key < prefix { 0 } else { self.len() });
         };
         let head = head_of(suffix);
-        // All of them: no load waits for the one before, as in a binary search, which is most of the time
-        // when the node is not in the cache.
+        // Compare with all heads instead of searching. In a binary search each memory load depends on the
+        // previous one, and those waits dominate when the node is not in the CPU cache.
         let below: u32 = self.heads.iter().map(|other| u32::from(*other < head)).sum();
         let mut low = below as usize;
         let mut high = low;
@@ -152,7 +156,7 @@ impl PackedKeys {
         self.search(bound).unwrap_or_else(|at| at)
     }
 
-    /// Bytes of text after an insert of `key`.
+    /// Returns the length that the text would have after inserting `key`.
     pub(crate) fn text_len_with(&self, key: &[u8]) -> usize {
         let shared = common_len(self.prefix(), key);
         self.text.len() + self.expansion(shared) + (key.len() - shared)
@@ -201,14 +205,15 @@ impl PackedKeys {
         }
     }
 
-    /// Keeps the keys before `at` and returns the others; both with the longest prefix they now share.
+    /// Keeps the keys before `at` and returns the others. Each half gets the longest prefix that its keys
+    /// share.
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
         let right = self.repacked(at..self.len());
         *self = self.repacked(0..at);
         right
     }
 
-    /// Adds the keys of `other`, all above the ones here.
+    /// Appends the keys of `other`, which must all be greater than the keys of `self`.
     pub(crate) fn append(&mut self, other: &Self) {
         if self.len == 0 {
             *self = other.clone();
@@ -227,20 +232,21 @@ impl PackedKeys {
         }
     }
 
-    /// Bytes of text after an append of `other`.
+    /// Returns the length that the text would have after appending `other`.
     pub(crate) fn text_len_joined(&self, other: &Self) -> usize {
         let shared = common_len(self.prefix(), other.prefix());
         self.text.len() + self.expansion(shared) + (other.text.len() - shared) + other.expansion(shared)
     }
 
-    /// The place nearest to the middle by bytes of text, at least `least` keys from both ends.
+    /// Returns the position that splits the text most evenly while leaving at least `least` keys on each
+    /// side.
     pub(crate) fn middle_by_bytes(&self, least: usize) -> usize {
         let half = self.prefix_len + (self.text.len() - self.prefix_len) / 2;
         let at = self.ends[..self.len].partition_point(|end| (*end as usize) <= half);
         at.clamp(least, self.len() - least)
     }
 
-    /// Bytes of heap in use beside the node itself, with the room not yet used.
+    /// Bytes of heap allocated outside the node itself, including spare capacity.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.text.capacity()
     }
@@ -277,7 +283,8 @@ impl PackedKeys {
         (self.prefix_len - shared) * self.len().saturating_sub(1)
     }
 
-    /// No keys yet; the prefix in two parts, and room for suffixes.
+    /// Creates an empty set whose prefix is `front` followed by `back`, with capacity for `suffixes_len`
+    /// bytes of suffixes.
     fn with_prefix(front: &[u8], back: &[u8], suffixes_len: usize) -> Self {
         let prefix_len = front.len() + back.len();
         let mut text = Vec::with_capacity(prefix_len + suffixes_len);
@@ -340,7 +347,8 @@ pub(super) fn grow_by_one<T>(items: &mut Vec<T>) {
     grow(items, 1, SLACK_CHILDREN);
 }
 
-/// The shortest string in `(low, high]` that is nearest to `low`: the gap between the two goes to the right.
+/// Returns a short separator in `(low, high]` that is close to `low`. Later keys between `low` and `high`
+/// then mostly go to the right node.
 pub(super) fn separator_after(low: &[u8], high: &[u8]) -> Vec<u8> {
     debug_assert!(low < high, "a separator needs a gap");
     let shared = common_len(low, high);
@@ -350,7 +358,8 @@ pub(super) fn separator_after(low: &[u8], high: &[u8]) -> Vec<u8> {
     separator
 }
 
-/// The shortest string in `(low, high]` that is nearest to `high`: the gap between the two goes to the left.
+/// Returns a short separator in `(low, high]` that is a prefix of `high`. Later keys between `low` and `high`
+/// then mostly go to the left node.
 pub(super) fn separator_before(low: &[u8], high: &[u8]) -> Vec<u8> {
     debug_assert!(low < high, "a separator needs a gap");
     high[..=common_len(low, high)].to_vec()

@@ -5,23 +5,25 @@ use super::{KeyMeta, Sum};
 use crate::revision::Revision;
 use crate::sys::prefetch::prefetch;
 
-/// Most keys in a leaf. Larger leaves cost more per copy, smaller ones more memory.
+/// Maximum number of keys in a leaf. Larger leaves make each copy-on-write more expensive, and smaller ones
+/// take more memory per key.
 pub(super) const LEAF_KEYS_MAX: usize = KEYS_MAX;
 
 /// A leaf of the tree. Never empty, unless it is the root.
 #[derive(Clone, Debug)]
 pub(super) struct Leaf {
     pub keys: PackedKeys,
-    /// `places[i]` says which of `metas` belongs to key `i`; those behind the last key mean nothing. So a new
-    /// key moves bytes and not records, which would come from memory for that alone.
+    /// `metas[places[i]]` is the metadata of key `i`. With this indirection an insert shifts one byte per
+    /// key, instead of 40-byte entries that it would first have to fetch from memory. Elements beyond the
+    /// last key are unused.
     places: [u8; LEAF_KEYS_MAX],
-    /// The first ones, as many as there are keys, are in use.
+    /// The metadata of the keys, in no particular order. The first `len()` elements are in use.
     metas: [PackedMeta; LEAF_KEYS_MAX],
 }
 
 const _: () = assert!(LEAF_KEYS_MAX <= 256, "a place is a byte");
 
-/// Each record at the place of its key.
+/// The identity mapping for `places`: the metadata of key `i` is at index `i`.
 const IN_ORDER: [u8; LEAF_KEYS_MAX] = {
     let mut places = [0; LEAF_KEYS_MAX];
     let mut at = 1;
@@ -60,18 +62,18 @@ impl Leaf {
         self.keys.len()
     }
 
-    /// The record at `at`.
+    /// The metadata of the key at position `at`.
     pub(crate) fn meta(&self, at: usize) -> KeyMeta {
         self.metas[self.place(at)].into()
     }
 
-    /// Asks for the memory that says where the keys' records are.
+    /// Prefetches `places` into the CPU cache.
     pub(crate) fn prefetch_places(&self) {
         prefetch(&self.places);
     }
 
-    /// Asks for the record that a write to a key would change, or for the place of a new one. `found` is what
-    /// a search for the key has said.
+    /// Prefetches the element of `metas` that a write to a key will change. `found` is the result of
+    /// searching for that key; if the key is absent, the write will use the first free element.
     pub(crate) fn prefetch_record(&self, found: Result<usize, usize>) {
         let place = found.map_or(self.len(), |at| self.place(at));
         if let Some(meta) = self.metas.get(place) {
@@ -79,13 +81,13 @@ impl Leaf {
         }
     }
 
-    /// Replaces the record at `at` and returns the old one.
+    /// Replaces the metadata of the key at position `at`, and returns the old metadata.
     pub(crate) fn replace(&mut self, at: usize, meta: KeyMeta) -> KeyMeta {
         let place = self.place(at);
         std::mem::replace(&mut self.metas[place], meta.into()).into()
     }
 
-    /// Inserts a key at `at`, where a search said it belongs.
+    /// Inserts a key at position `at`, which must be the position that a search for the key returned.
     pub(crate) fn insert(&mut self, at: usize, key: &[u8], meta: KeyMeta) {
         let len = self.len();
         self.places.copy_within(at..len, at + 1);
@@ -98,7 +100,8 @@ impl Leaf {
     pub(crate) fn remove(&mut self, at: usize) -> KeyMeta {
         let (free, last) = (self.places[at], self.len() - 1);
         let removed = self.meta(at);
-        // The last record in use moves to the place that is free now.
+        // Move the last used element of `metas` into the freed one, so that the used elements stay
+        // contiguous.
         self.metas[usize::from(free)] = self.metas[last];
         for place in &mut self.places[..=last] {
             if usize::from(*place) == last {
@@ -131,7 +134,7 @@ impl Leaf {
         }
     }
 
-    /// Adds the entries of `other`, all above the ones here.
+    /// Appends the entries of `other`, whose keys must all be greater than those of this leaf.
     pub(crate) fn append(&mut self, other: &Self) {
         let len = self.len();
         for at in 0..other.len() {
@@ -141,14 +144,14 @@ impl Leaf {
         self.keys.append(&other.keys);
     }
 
-    /// What the entries before `at` add up to.
+    /// The number and size of the live keys before position `at`.
     pub(crate) fn sum_before(&self, at: usize) -> Sum {
         self.places[..at].iter().fold(Sum::default(), |sum, place| {
             sum + self.metas[usize::from(*place)].sum()
         })
     }
 
-    /// What all entries add up to.
+    /// The number and size of all live keys in the leaf.
     pub(crate) fn sum(&self) -> Sum {
         let all = self.metas[..self.len()].iter();
         all.fold(Sum::default(), |sum, meta| sum + meta.sum())

@@ -6,7 +6,8 @@
 //! Inner nodes store the number and size of the live keys below each child, so counting a range takes two
 //! descents. Keys are packed (`keys`) and record metadata is stored by value; there is no allocation per key.
 //!
-//! The shape of the tree is a deterministic function of the operations applied to it.
+//! The shape of the tree is a deterministic function of the operations applied to it. [`crate::mvcc`] follows
+//! one key through the index, with an example.
 
 mod bulk;
 mod keys;
@@ -32,11 +33,12 @@ use node::{Child, Inner, Node};
 pub(crate) use keys::common_len;
 pub use location::Location;
 
-/// What the index knows of a key: its newest record.
+/// A key's entry in the index: the metadata of its newest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyMeta {
-    /// Main revision at which the key was created (its life before a deletion does not count).
+    /// The main revision at which the key was created. A key that is deleted and put again counts as newly
+    /// created.
     pub create: u64,
     /// Revision of the newest record.
     pub modified: Revision,
@@ -46,25 +48,27 @@ pub struct KeyMeta {
     pub lease: i64,
     /// Size of the encoded record, in bytes; below 2 GiB.
     pub bytes: u32,
-    /// Whether the key exists. A deleted key stays, uncounted, until its tombstone is compacted.
+    /// Whether the key exists. A deleted key keeps its entry until its tombstone is compacted, because reads
+    /// at older revisions start from that entry. Counts ignore it.
     pub live: bool,
 }
 
-/// The writer's tree.
+/// The mutable tree, which only the store's state holds. Readers get an [`IndexRoot`].
 #[derive(Debug, Default)]
 pub struct Index {
     root: IndexRoot,
 }
 
-/// The tree as it was when [`Index::root`] was called. Holding one makes later writes copy the nodes they
-/// change, and keeps the replaced nodes alive: drop it where freeing many nodes delays nobody.
+/// An immutable snapshot of the tree, taken by [`Index::root`]. While it is held, writes copy the nodes that
+/// they change, and the old nodes stay allocated. Dropping it can free many nodes, so avoid dropping it under
+/// a lock.
 #[derive(Clone, Debug)]
 pub struct IndexRoot {
     node: Arc<Node>,
     sum: Sum,
 }
 
-/// Number and record bytes of live keys.
+/// The number of live keys in a subtree, and the total size of their records in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Sum {
     live: u64,
@@ -77,8 +81,8 @@ impl Index {
         Self::default()
     }
 
-    /// Builds from entries in strictly ascending key order, several times faster than one insert after the
-    /// other.
+    /// Builds an index from entries in strictly ascending key order. This is several times faster than
+    /// inserting them one by one.
     ///
     /// # Panics
     ///
@@ -101,7 +105,7 @@ impl Index {
         self.root.get(key)
     }
 
-    /// Sets the newest record of `key` and returns the one before.
+    /// Sets the entry of `key`, and returns its previous entry.
     ///
     /// # Panics
     ///
@@ -110,16 +114,17 @@ impl Index {
         self.insert_along(&[], key, meta)
     }
 
-    /// See [`write::insert`] for `way`.
-    fn insert_along(&mut self, mut way: &[u8], key: &[u8], meta: KeyMeta) -> Option<KeyMeta> {
+    /// Inserts like [`Index::insert`]. `path` gives the child to take at each level, or is empty if the key
+    /// must be searched for.
+    fn insert_along(&mut self, mut path: &[u8], key: &[u8], meta: KeyMeta) -> Option<KeyMeta> {
         loop {
-            // After a split the way may be another one.
-            let inserted = write::insert(&mut self.root.node, std::mem::take(&mut way), key, meta);
+            // `path` is used only for the first attempt, because a split can make it wrong.
+            let inserted = write::insert(&mut self.root.node, std::mem::take(&mut path), key, meta);
             if let Some(split) = inserted.split {
                 let left = Arc::clone(&self.root.node);
                 self.root.node = Arc::new(Node::Inner(Inner::above(left, split)));
             }
-            // A full leaf was split first; there is room now.
+            // The key's leaf was full, and has only been split. The next attempt finds room.
             if !inserted.placed {
                 continue;
             }
@@ -128,26 +133,32 @@ impl Index {
         }
     }
 
-    /// Forgets `key` and returns its newest record: compaction removed the last row of a deleted key.
-    /// Copies nothing when the key is not there.
+    /// Removes `key` and returns its entry. A compaction calls this when it has deleted the key's tombstone.
+    /// If the key is absent, no node is copied.
     pub fn remove(&mut self, key: &[u8]) -> Option<KeyMeta> {
         self.root.get(key)?;
         let removed = write::remove(&mut self.root.node, key);
+        // Merging can leave the root with a single child, which then becomes the root.
         while let Node::Inner(inner) = &*self.root.node
             && let [only] = inner.children.as_slice()
         {
             self.root.node = Arc::clone(&only.node);
         }
         self.root.sum = self.root.sum - Sum::of(removed);
+        debug_assert_eq!(
+            self.root.sum,
+            self.root.node.sum(),
+            "the totals of the index are wrong"
+        );
         removed
     }
 
-    /// The tree as it is now, to keep. Costs one reference count.
+    /// Returns a snapshot of the current tree, at the cost of one reference count increment.
     pub fn root(&self) -> IndexRoot {
         self.root.clone()
     }
 
-    /// The tree as it is now, to read without keeping it.
+    /// Borrows the current tree. Unlike [`Index::root`], this does not make later writes copy nodes.
     pub fn view(&self) -> &IndexRoot {
         &self.root
     }
@@ -173,12 +184,13 @@ impl IndexRoot {
         read::get(&self.node, key)
     }
 
-    /// Number of live keys in `[start, end)`; `None` is no end. Costs two descents at any size.
+    /// Returns the number of live keys in `[start, end)`. An `end` of `None` means no upper bound. It costs
+    /// two descents of the tree, whatever the size of the range.
     pub fn count(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
         self.sum_of(start, end).live
     }
 
-    /// Record bytes of the live keys in `[start, end)`; `None` is no end. Costs two descents at any size.
+    /// Like [`IndexRoot::count`], but returns the total size of the live keys' records, in bytes.
     pub fn bytes(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
         self.sum_of(start, end).bytes
     }
@@ -223,7 +235,7 @@ impl IndexRoot {
 }
 
 impl Inner {
-    /// A new root above one that was split.
+    /// Creates a new root whose children are the two halves of the old root.
     fn above(left: Arc<Node>, split: node::Split) -> Self {
         Self {
             separators: keys::PackedKeys::from_ascending(std::iter::once(split.separator.as_slice())),
@@ -233,7 +245,7 @@ impl Inner {
 }
 
 impl Sum {
-    /// What one key counts for.
+    /// The contribution of one entry to the totals, which is zero for a tombstone.
     fn of(meta: Option<KeyMeta>) -> Self {
         match meta {
             Some(meta) if meta.live => Self {

@@ -1,4 +1,8 @@
-//! [`Node`], [`Inner`] and [`Child`]: the tree's structure above the leaves.
+//! [`Node`], [`Inner`] and [`Child`]: the structure of the index's B+tree above the leaves.
+//!
+//! An inner node has a list of children and, between each two of them, a *separator* key that directs a
+//! search to the left or to the right. It also stores the totals of each child's subtree, from which ranges
+//! are counted.
 
 use std::sync::Arc;
 
@@ -6,18 +10,18 @@ use super::Sum;
 use super::keys::{KEYS_MAX, PackedKeys, clone_with_slack, grow_by_one};
 use super::leaf::Leaf;
 
-/// Most children of an inner node.
+/// Maximum number of children of an inner node.
 pub(super) const CHILDREN_MAX: usize = KEYS_MAX;
 
-/// Children an inner node may always have, however long the separators: splitting fewer would leave a half
-/// with one.
+/// An inner node with fewer children than this is never split, however long its separators are. One half
+/// would be left with a single child.
 pub(super) const CHILDREN_ALWAYS: usize = 4;
 
-/// Most bytes of key text in a node that holds more than it must. Above it a node is split as if it were
-/// full, so that a copy of a node stays cheap among large keys.
+/// A node whose key text would exceed this many bytes is split as if it were full, so that copying a node
+/// stays cheap even if the keys are large. A node that is too small to split may exceed the limit.
 pub(super) const TEXT_BYTES_MAX: usize = 16 * 1024;
 
-/// A node of the tree. Shared with every snapshot that was taken while it looked like this.
+/// A node of the tree. It is shared by all snapshots that were taken since it last changed.
 #[derive(Clone, Debug)]
 #[expect(
     clippy::large_enum_variant,
@@ -28,7 +32,7 @@ pub(super) enum Node {
     Inner(Inner),
 }
 
-/// A node with children. What must stay true: at least two children, one separator fewer than children, and
+/// A node with children. Invariants: it has at least two children and one separator fewer than children, and
 /// child `i` holds exactly the keys from separator `i - 1` (inclusive) to separator `i` (exclusive).
 #[derive(Debug)]
 pub(super) struct Inner {
@@ -36,7 +40,7 @@ pub(super) struct Inner {
     pub children: Vec<Child>,
 }
 
-/// A subtree, and what it adds up to.
+/// A subtree, with the number and size of its live keys.
 #[derive(Clone, Debug)]
 pub(super) struct Child {
     pub node: Arc<Node>,
@@ -52,7 +56,7 @@ impl Node {
         }
     }
 
-    /// What all entries below add up to.
+    /// The number and size of the live keys in this subtree.
     pub(crate) fn sum(&self) -> Sum {
         match self {
             Self::Leaf(leaf) => leaf.sum(),
@@ -60,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Keys of a leaf, children of an inner node.
+    /// The number of keys of a leaf, or of children of an inner node.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.len(),
@@ -68,7 +72,7 @@ impl Node {
         }
     }
 
-    /// Bytes of heap of this node and all below, with the room not yet used and the reference counts.
+    /// Bytes of heap that this subtree takes, including spare capacity and reference counts.
     pub(crate) fn heap_bytes(&self) -> usize {
         const COUNTS_BYTES: usize = 2 * size_of::<usize>();
         let own = COUNTS_BYTES + size_of::<Self>();
@@ -83,7 +87,7 @@ impl Node {
 }
 
 impl Child {
-    /// Adds up a node that is about to become a child.
+    /// Wraps `node` as a child, and computes its totals.
     pub(crate) fn of(node: Arc<Node>) -> Self {
         let sum = node.sum();
         Self { node, sum }
@@ -99,7 +103,7 @@ impl Clone for Inner {
     }
 }
 
-/// The right half of a node that was split, and the least key that may be in it.
+/// The right half of a node that was split, and the lowest key that this half may hold.
 #[derive(Debug)]
 pub(super) struct Split {
     pub separator: Vec<u8>,
@@ -107,7 +111,7 @@ pub(super) struct Split {
 }
 
 impl Inner {
-    /// The child that holds `key`, or would.
+    /// Returns the position of the child whose key range includes `key`.
     pub(crate) fn child_of(&self, key: &[u8]) -> usize {
         match self.separators.search(key) {
             Ok(at) => at + 1,
@@ -120,14 +124,15 @@ impl Inner {
         self.separators.rank(bound)
     }
 
-    /// What the children before `at` add up to.
+    /// The number and size of the live keys in the children before position `at`.
     pub(crate) fn sum_before(&self, at: usize) -> Sum {
         self.children[..at]
             .iter()
             .fold(Sum::default(), |sum, child| sum + child.sum)
     }
 
-    /// Puts the right half of child `at` beside it. Splits when there is no room.
+    /// Inserts the right half of child `at`, which was split, after that child. If this node has no room, it
+    /// is split too, and its own right half is returned.
     pub(crate) fn insert_right_of(&mut self, at: usize, split: Split) -> Option<Split> {
         let count = self.children.len();
         let fits = count < CHILDREN_MAX && self.separators.text_len_with(&split.separator) <= TEXT_BYTES_MAX;
@@ -135,7 +140,8 @@ impl Inner {
             self.insert_child(at, split);
             return None;
         }
-        // At the edges the far side stays as it is: keys arriving in order fill their nodes.
+        // If the insert is at either end, split off only the child at that end. Keys that arrive in order
+        // then leave full nodes behind, instead of half-empty ones.
         let middle = if at == 0 {
             1
         } else if at + 1 == count {
@@ -170,20 +176,20 @@ impl Inner {
         }
     }
 
-    /// Adds the children of `other`, all at or above `separator`.
+    /// Appends the children of `other`, whose keys must all be at or above `separator`.
     pub(crate) fn append(&mut self, separator: &[u8], other: &Self) {
         self.separators.insert(self.separators.len(), separator);
         self.separators.append(&other.separators);
         self.children.extend_from_slice(&other.children);
     }
 
-    /// Takes out child `at`. Its keys' range goes to a neighbour.
+    /// Removes child `at`. A neighbor takes over its key range.
     pub(crate) fn remove_child(&mut self, at: usize) -> Child {
         self.separators.remove(at.saturating_sub(1));
         self.children.remove(at)
     }
 
-    /// Puts the right half of child `at` beside it, without a look at the room.
+    /// Like [`Inner::insert_right_of`], but the caller must have checked that there is room.
     pub(crate) fn insert_child(&mut self, at: usize, split: Split) {
         self.separators.insert(at, &split.separator);
         grow_by_one(&mut self.children);

@@ -6,12 +6,12 @@
 use super::node::Node;
 use super::{IndexRoot, Sum, read};
 
-/// Most bytes that a child adds to its parent. A longer segment is split there, which bounds the cost of long
-/// keys.
+/// Maximum number of bytes by which a child's name is longer than its parent's. A longer segment is split
+/// there, which bounds the cost of long keys.
 const SEGMENT_BYTES_MAX: usize = 256;
 
-/// Number of children that are enumerated one by one, and also the number of probes among the remaining ones.
-/// Each costs three descents.
+/// The number of children that [`IndexRoot::usage`] lists one by one. It then samples the rest of the prefix
+/// at up to as many evenly spaced byte offsets. Each child costs three descents of the tree.
 const STEPS: u64 = 128;
 
 /// The keys of one prefix, or one key.
@@ -42,8 +42,9 @@ pub fn child_of(parent_len: usize, key: &[u8]) -> (&[u8], bool) {
 impl IndexRoot {
     /// Returns the usage of the live keys that begin with `prefix`, and that of its children in key order.
     ///
-    /// Up to 128 children are all listed. Of further ones, the list has every child with at least 1% of the
-    /// prefix's bytes, and some smaller ones. The cost is at most 800 descents, whatever the number of keys.
+    /// If the prefix has up to 128 children, all are listed. Beyond those, the list has every child with at
+    /// least 1% of the prefix's bytes, and some smaller ones. The cost is at most 800 descents, whatever the
+    /// number of keys.
     pub fn usage(&self, prefix: &[u8]) -> (Usage, Vec<Usage>) {
         let (total, bytes) = self.measure(prefix, true);
         let (mut children, mut offset) = (Vec::new(), bytes.start);
@@ -52,7 +53,7 @@ impl IndexRoot {
             let (name, is_prefix) = child_of(prefix.len(), &key);
             let (child, bytes) = self.measure(name, is_prefix);
             children.push(child);
-            // A stride cannot pass over a child that is at least as long.
+            // Sampling skips `stride` bytes at a time, so it finds every child that is at least that large.
             let is_probing = children.len() as u64 >= STEPS;
             let stride = if is_probing {
                 total.bytes.div_ceil(STEPS)

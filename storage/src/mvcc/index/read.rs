@@ -8,7 +8,7 @@ use super::leaf::Leaf;
 use super::node::Node;
 use super::{KeyMeta, Sum};
 
-/// What a walk calls for each entry.
+/// The callback that an iteration calls with each key and its entry.
 pub(super) type Visit<'a> = dyn FnMut(&[u8], &KeyMeta) -> ControlFlow<()> + 'a;
 
 /// The newest record of `key`.
@@ -17,7 +17,7 @@ pub(super) fn get(node: &Node, key: &[u8]) -> Option<KeyMeta> {
     leaf.keys.search(key).ok().map(|at| leaf.meta(at))
 }
 
-/// The leaf that holds `key`, or would.
+/// Returns the leaf whose key range includes `key`.
 fn leaf_of<'n>(mut node: &'n Node, key: &[u8]) -> &'n Leaf {
     loop {
         match node {
@@ -27,7 +27,8 @@ fn leaf_of<'n>(mut node: &'n Node, key: &[u8]) -> &'n Leaf {
     }
 }
 
-/// What the keys below `bound` add up to.
+/// Returns the number and size of the live keys below `bound`. It descends once, and at each level adds the
+/// stored totals of the subtrees to the left of its path.
 pub(super) fn sum_below(mut node: &Node, bound: &[u8]) -> Sum {
     let mut sum = Sum::default();
     loop {
@@ -110,7 +111,8 @@ fn bounds(leaf: &Leaf, start: Option<&[u8]>, end: Option<&[u8]>) -> (usize, usiz
     (from, to)
 }
 
-/// `key` holds the leaf's prefix, and something behind it from the entry before.
+/// Calls `visit` for the entry at position `at`. The buffer `key` must start with the leaf's prefix; the
+/// suffix of the previous entry is replaced.
 fn visit_entry(leaf: &Leaf, at: usize, key: &mut Vec<u8>, visit: &mut Visit<'_>) -> ControlFlow<()> {
     key.truncate(leaf.keys.prefix().len());
     key.extend_from_slice(leaf.keys.suffix(at));

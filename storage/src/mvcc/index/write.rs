@@ -1,5 +1,6 @@
-//! Insertion and removal. Both copy the nodes on their path that a snapshot still references, change the
-//! others in place, and recurse once per tree level.
+//! Insertion into and removal from the index's B+tree. Both copy the nodes on their path that a snapshot
+//! still references, change the others in place, and recurse once per tree level. A full node is split, and a
+//! small node is joined with a neighbor.
 
 use std::sync::Arc;
 
@@ -8,13 +9,15 @@ use super::leaf::{LEAF_KEYS_MAX, Leaf};
 use super::node::{CHILDREN_MAX, Child, Inner, Node, Split, TEXT_BYTES_MAX};
 use super::{KeyMeta, Sum};
 
-/// Keys or children below which a node is joined with a neighbour, if the two fit.
+/// After a removal, a node with fewer keys or children than this is joined with a neighbor, if the two fit
+/// into one node.
 const NODE_SMALL: usize = 16;
 
-/// Most keys or children that a join may make: room to grow, so that joins and splits do not alternate.
+/// Maximum number of keys or children after such a join. It leaves room to grow, so that joins and splits do
+/// not alternate.
 const JOINED_MAX: usize = 48;
 
-/// Most bytes of key text that a join may make.
+/// Maximum bytes of key text after such a join.
 const JOINED_TEXT_BYTES_MAX: usize = TEXT_BYTES_MAX / 4 * 3;
 
 const ONE_DEPTH: &str = "all leaves are at the same depth";
@@ -25,18 +28,20 @@ pub(super) struct Inserted {
     pub old: Option<KeyMeta>,
     /// The subtree's right half, when it was split.
     pub split: Option<Split>,
-    /// Whether the key is in. If not, the split made room: insert again from the root.
+    /// Whether the key was inserted. If not, a full leaf was only split, and the caller must insert again
+    /// from the root.
     pub placed: bool,
 }
 
-/// Inserts into the subtree of `node`. `way` is the child to take at each level, as far as that is known.
-pub(super) fn insert(node: &mut Arc<Node>, way: &[u8], key: &[u8], meta: KeyMeta) -> Inserted {
+/// Inserts into the subtree of `node`. `path` gives the child to take at each level; where it ends, the key
+/// is searched for.
+pub(super) fn insert(node: &mut Arc<Node>, path: &[u8], key: &[u8], meta: KeyMeta) -> Inserted {
     match Arc::make_mut(node) {
         Node::Leaf(leaf) => insert_into_leaf(leaf, key, meta),
         Node::Inner(inner) => {
-            let (at, below) = match way {
+            let (at, below) = match path {
                 [at, below @ ..] => (usize::from(*at), below),
-                [] => (inner.child_of(key), way),
+                [] => (inner.child_of(key), path),
             };
             let child = &mut inner.children[at];
             let mut inserted = insert(&mut child.node, below, key, meta);
@@ -74,7 +79,8 @@ fn insert_into_leaf(leaf: &mut Leaf, key: &[u8], meta: KeyMeta) -> Inserted {
     if fits || count == 0 {
         leaf.insert(at, key, meta);
     } else if at == count {
-        // A leaf of its own beside a full one: keys arriving in order fill their leaves.
+        // The key is beyond the end of a full leaf, so it starts a new leaf. Keys that arrive in order then
+        // leave full leaves behind, instead of half-empty ones.
         inserted.split = Some(Split {
             separator: separator_after(&leaf.keys.key(count - 1), key),
             right: Arc::new(Node::Leaf(Leaf::from_ascending(&[(key, meta)]))),
@@ -110,8 +116,8 @@ fn insert_into_leaf(leaf: &mut Leaf, key: &[u8], meta: KeyMeta) -> Inserted {
 /// them. An uneven split also prevents that, but it leaves nearly empty leaves wherever such a sequence is
 /// short.
 ///
-/// Compared with a split at the new key, this lowers the peak memory of a move from etcd by 16%. In return, a
-/// load of 10 million ascending keys takes 5% more memory and 15% more CPU time.
+/// Compared with a split at the new key, this lowers the peak memory of a migration from etcd by 16%. In
+/// return, a load of 10 million ascending keys takes 5% more memory and 15% more CPU time.
 fn join_other_half(parent: &mut Inner, at: usize, key: &[u8]) {
     let left = if parent.child_of(key) == at {
         Some(at + 1)
@@ -151,7 +157,7 @@ pub(super) fn remove(node: &mut Arc<Node>, key: &[u8]) -> Option<KeyMeta> {
             child.sum = child.sum - Sum::of(Some(removed));
             match child.node.len() {
                 0 => drop(inner.remove_child(at)),
-                len if len < NODE_SMALL => relieve(inner, at),
+                len if len < NODE_SMALL => join_small_child(inner, at),
                 _ => {}
             }
             Some(removed)
@@ -161,7 +167,7 @@ pub(super) fn remove(node: &mut Arc<Node>, key: &[u8]) -> Option<KeyMeta> {
 
 /// Joins the small child `at` with a neighbour if the two fit into one node. An inner node with a single
 /// child is joined in any case, and split again if that made it too large.
-fn relieve(parent: &mut Inner, at: usize) {
+fn join_small_child(parent: &mut Inner, at: usize) {
     let last_left = parent.children.len() - 2;
     let candidates = [at.min(last_left), at.saturating_sub(1)];
     let fitting = candidates.into_iter().find(|&left| joined_fits(parent, left));
@@ -189,7 +195,7 @@ fn joined_fits(parent: &Inner, left: usize) -> bool {
     a.len() + b.len() <= JOINED_MAX && text <= JOINED_TEXT_BYTES_MAX
 }
 
-/// Moves what child `left + 1` holds to child `left`.
+/// Moves the content of child `left + 1` into child `left`, and removes the emptied child.
 fn join(parent: &mut Inner, left: usize) {
     let separator = parent.separators.key(left);
     let right = parent.remove_child(left + 1);
@@ -200,6 +206,7 @@ fn join(parent: &mut Inner, left: usize) {
         _ => unreachable!("{ONE_DEPTH}"),
     }
     child.sum = child.sum + right.sum;
+    debug_assert_eq!(child.sum, child.node.sum(), "the totals of a subtree are wrong");
 }
 
 fn split_if_large(parent: &mut Inner, at: usize) {

@@ -1,9 +1,12 @@
 //! Range reads with the semantics of etcd's `RangeRequest`: key selection, filters, order, limit and
 //! revision.
 //!
-//! A read at the current revision takes everything except the records from one index root, so it does not
-//! contend with the writer. A read at an older revision follows the history links back from each key's newest
-//! record. `cursor` and `sorted` read large results in bounded memory.
+//! A read at the current revision takes everything except the records from one snapshot of the index, so it
+//! does not contend with the writer. A read at an older revision *traces* each key that has changed since: it
+//! follows the history links back from the key's newest record (see the example in [`crate::mvcc`]).
+//!
+//! A read scans the index in batches, applies the filters, sorts if necessary, applies the limit, and only
+//! then loads the records that remain. `cursor` and `sorted` read large results in bounded memory.
 
 mod cursor;
 mod sorted;
@@ -25,7 +28,7 @@ use crate::revision::Revision;
 use crate::sys::budget;
 use crate::tables::{Row, RowSize};
 
-/// Index entries looked at before their records are looked up, all at once.
+/// The number of index entries in one batch of a scan. The keys of a batch are traced together.
 const BATCH_KEYS: usize = 256;
 
 /// Bytes of encoded keys at which a scan batch ends early. A key can be as large as a request.
@@ -38,8 +41,8 @@ const TRACE_RECORDS: usize = 8;
 /// Bytes of memory that a key in a result takes in addition to its record.
 pub(crate) const FOUND_BYTES: usize = size_of::<Found>();
 
-/// Changes that are looked at for a count at an older revision, per key in the range now, before walking the
-/// range is taken to be cheaper.
+/// A count at an older revision can either correct the current count by the creations and deletions since, or
+/// scan the range. It scans if there are more than this many such changes per key in the range.
 const CHANGES_PER_KEY: usize = 8;
 
 /// The result of a range read.
@@ -48,7 +51,7 @@ const CHANGES_PER_KEY: usize = 8;
 pub struct RangeResult {
     /// Encoded `mvccpb.KeyValue`s: the stored bytes themselves unless `keys_only`.
     pub kvs: Vec<Bytes>,
-    /// Whether the limit cut something off.
+    /// Whether the limit excluded any matching key.
     pub more: bool,
     /// Keys in the range at the read revision, before limit and filters.
     pub count: u64,
@@ -60,12 +63,14 @@ pub struct RangeResult {
 pub enum Span<'a> {
     /// One key.
     Key(&'a [u8]),
-    /// From a key on, up to another one (exclusive) if there is one. May be empty or inverted: no keys then.
+    /// The keys from a start key up to an optional, exclusive end key. If the end is not above the start, it
+    /// selects no keys.
     From(&'a [u8], Option<&'a [u8]>),
 }
 
 impl<'a> Span<'a> {
-    /// The meaning of etcd's `key` and `range_end`.
+    /// Interprets etcd's `key` and `range_end`: an empty `range_end` selects one key, and a single zero byte
+    /// means no upper bound.
     pub fn of(key: &'a [u8], range_end: &'a [u8]) -> Self {
         match range_end {
             [] => Self::Key(key),
@@ -74,7 +79,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// Whether `key` is among them.
+    /// Whether the span selects `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Self::Key(only) => key == *only,
@@ -103,7 +108,7 @@ impl<'a> Span<'a> {
         }
     }
 
-    /// Visits the index entries, those of deleted keys too.
+    /// Visits the span's index entries in key order, including those of deleted keys.
     pub fn for_each(&self, root: &IndexRoot, mut visit: impl FnMut(&[u8], &KeyMeta) -> ControlFlow<()>) {
         match self {
             Self::Key(key) => {
@@ -138,27 +143,29 @@ fn budgeted(
     }
 }
 
-/// What the index knows of a key: where a walk into its past begins.
+/// The part of a key's index entry from which its older records are traced.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Newest {
-    /// Its newest record.
+    /// The revision of the key's newest record.
     pub modified: Revision,
-    /// The main revision that created it; 0 if it is deleted.
+    /// The main revision that created the key; 0 if the key is deleted.
     pub create: u64,
 }
 
-/// Where records and the history of keys come from.
+/// The source of records and history links for a range read. The store implements it on its overlay and its
+/// database.
 pub trait Records {
-    /// The records of `revisions`, in that order; none for those that compaction has deleted, if it did so
-    /// long ago.
+    /// Loads the records of `revisions`, in that order. The result has `None` for a record that a compaction
+    /// has deleted, unless that record is still cached.
     fn rows(&self, revisions: &[Revision]) -> Result<Vec<Option<Arc<Row>>>, Fault>;
-    /// Their encoded pairs alone, which is less work where there are many.
+    /// Like [`Records::rows`], but returns only the encoded key-value pairs, which is cheaper for many
+    /// records.
     fn pairs(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
         let rows = self.rows(revisions)?.into_iter();
         Ok(rows.map(|row| Some(row?.kv.clone())).collect())
     }
-    /// Their sizes alone, which needs no decompression.
+    /// Like [`Records::rows`], but returns only the sizes, so that no record has to be decompressed.
     fn sizes(&self, revisions: &[Revision]) -> Result<Vec<Option<RowSize>>, Fault> {
         let mut sizes = Vec::with_capacity(revisions.len());
         for revisions in revisions.chunks(TRACE_RECORDS) {
@@ -174,8 +181,8 @@ pub trait Records {
     fn before_deletion(&self, keys: &[Newest]) -> Vec<Option<Revision>> {
         vec![None; keys.len()]
     }
-    /// How many more keys of `span` are alive at main revision `to` than at `from`, if that is known and
-    /// takes no more than looking at `changes_max` changes.
+    /// Returns by how much the number of live keys in `span` grew from main revision `from` to `to`. Returns
+    /// `None` if that is unknown, or would take examining more than `changes_max` changes.
     fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64>;
 }
 
@@ -190,22 +197,25 @@ pub struct Reading<'a, R> {
     pub records: &'a R,
 }
 
-/// A range read that has been answered as far as the records go.
+/// The result of a range read, and the records that it could not find. A compaction can delete records during
+/// the read, so the caller must use [`RangeRead::damaged`] to tell whether the result is valid.
 #[derive(Debug, Default)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeRead {
-    /// The answer; right only if the caller finds the missing records harmless.
+    /// The result, without the keys whose records were missing.
     pub result: RangeResult,
-    /// A record of a live key was missing: compaction went past the read, or the data is damaged.
+    /// The newest missing record that the result should have included. Either a compaction has passed the
+    /// read's revision, or the database is corrupt.
     pub lost: Option<Revision>,
-    /// The newest record missing on a walk into the past. At or above the compact revision it must not be:
-    /// below, it was a deletion that compaction forgot.
+    /// The newest record that was missing when a key was traced to an older revision. Below the compact
+    /// revision this is normal: the record was a tombstone that a compaction deleted. At or above it, the
+    /// database is corrupt.
     pub gone: Option<Revision>,
 }
 
 impl RangeRead {
-    /// What the missing records mean, given the compact revision after the read: nothing, or the first that
-    /// cannot be missing.
+    /// Returns a missing record that should exist, or `None` if the result is valid. `compacted` must be the
+    /// compact revision after the read.
     pub fn damaged(&self, compacted: Option<u64>) -> Option<Revision> {
         let below = |revision: &Revision| compacted.is_some_and(|compacted| revision.main < compacted);
         self.lost.or(self.gone.filter(|revision| !below(revision)))
@@ -222,7 +232,7 @@ struct Found {
     stored_bytes: u32,
     /// Bytes of the record in the result; fewer than are stored if the range is `keys_only`.
     returned_bytes: u32,
-    /// What the reply will hold, or has to be made from; none: still to be looked up.
+    /// The encoded record, or `None` if it has not been loaded yet.
     kv: Option<Bytes>,
 }
 
@@ -258,6 +268,7 @@ fn candidates_max(range: &Range) -> usize {
     if !cut {
         return usize::MAX;
     }
+    // One key more than the limit is needed to tell whether `more` must be set.
     limit_of(range).map_or(usize::MAX, |limit| limit.saturating_add(1))
 }
 
@@ -268,7 +279,7 @@ fn loaded_bytes(found: &[Found]) -> usize {
 }
 
 impl<R: Records> Reading<'_, R> {
-    /// Answers `range`. Its revision must be neither compacted nor in the future.
+    /// Reads `range`, whose revision must be neither compacted nor in the future.
     pub fn range(&self, range: &Range) -> Result<RangeRead, Fault> {
         let mut unlimited = usize::MAX;
         let read = self.range_within(range, &mut unlimited)?;
@@ -322,6 +333,7 @@ impl<R: Records> Reading<'_, R> {
                 found.truncate(limit + 1);
             }
         }
+        // etcd's `count` ignores the limit, so a scan that stopped early has not counted all keys.
         read.result.count = if scan.is_finished() {
             visible
         } else {
@@ -400,7 +412,7 @@ impl<R: Records> Reading<'_, R> {
         Ok(())
     }
 
-    /// Looks up the records that are not there yet.
+    /// Loads the records that `found` does not have yet, and notes any missing record in `read`.
     fn load(&self, found: &mut [Found], read: &mut RangeRead) -> Result<(), Fault> {
         let missing: Vec<_> = found.iter_mut().filter(|found| found.kv.is_none()).collect();
         let revisions: Vec<_> = missing.iter().map(|found| found.modified).collect();
@@ -424,7 +436,7 @@ fn blank(kv: Bytes) -> Bytes {
     }
 }
 
-/// Walks the keys that are alive at one revision, in key order or against it, in batches.
+/// Iterates in batches over the keys that are live at revision `at`, in ascending or descending key order.
 struct Scan<'a, 'r, R> {
     reading: &'a Reading<'a, R>,
     span: Span<'r>,
@@ -437,16 +449,17 @@ struct Scan<'a, 'r, R> {
     /// Whether the filters, the order or the result depend on more of a past record than its revision and
     /// size.
     needs_fields: bool,
-    /// Only how many there are matters: a key that has changed since, but was created before and is still
-    /// there, need not be traced back.
+    /// Whether the caller only counts the keys. A key that was created by revision `at` and is still live
+    /// then need not be traced, even if it has changed since.
     counts_only: bool,
     batch_keys: usize,
-    /// The last key looked at.
+    /// The last key of the previous batch.
     last: Option<Vec<u8>>,
     finished: bool,
 }
 
-/// An index entry: alive at the revision, or to be traced back to it.
+/// An index entry as a scan finds it. Either it describes the key at the read's revision, or the key has
+/// changed since and must be traced.
 enum Seen {
     Alive(Found),
     Newer(Newest),
@@ -482,27 +495,27 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         scan.needs_fields = range.keys_only
             || matches!(range.sort_target, SortTarget::Version | SortTarget::Create)
             || (range.min_create_revision, range.max_create_revision) != (0, 0);
-        // Without filters little is thrown away, so that the first batch need not be larger than what is
-        // wanted.
+        // Without filters nearly every scanned key is returned, so the first batch need not exceed the limit.
         if !has_filters(range) {
             scan.batch_keys = BATCH_KEYS.min(candidates_max(range));
         }
         scan
     }
 
-    /// Whether there is nothing behind what has been seen.
+    /// Whether the scan has reached the end of the span.
     fn is_finished(&self) -> bool {
         self.finished
     }
 
-    /// Some more live keys (maybe none of those looked at); `None` at the end.
+    /// Returns the next batch of live keys, or `None` at the end. A batch is empty if none of its keys
+    /// existed at the read's revision.
     fn next(&mut self, read: &mut RangeRead) -> Result<Option<Vec<Found>>, Fault> {
         if self.finished {
             return Ok(None);
         }
-        let seen = self.look();
-        // Some were not there yet at an older revision. It may be most of them, and each batch walks down the
-        // index.
+        let seen = self.next_entries();
+        // At an older revision, most keys of a batch may not have existed yet. Each batch costs a descent of
+        // the index, so a small first batch is followed by larger ones.
         self.batch_keys = BATCH_KEYS.min(2 * self.batch_keys);
         let newer: Vec<_> = seen
             .iter()
@@ -526,8 +539,9 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         Ok(Some(found.collect()))
     }
 
-    /// Collects the next index entries that matter.
-    fn look(&mut self) -> Vec<Seen> {
+    /// Collects the next batch of index entries. Keys that were already deleted at the read's revision are
+    /// skipped.
+    fn next_entries(&mut self) -> Vec<Seen> {
         let mut seen = Vec::new();
         let mut last: Option<Vec<u8>> = None;
         let (at, encode_keys, batch_keys) = (self.at, self.encode_keys, self.batch_keys.max(1));
@@ -563,7 +577,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             last = Some(key.to_vec());
             ControlFlow::Break(())
         };
-        // Go on behind the last key: the smallest key above it is the same with a zero byte appended.
+        // Resume after the last key. The smallest key above it is the same key with a zero byte appended.
         let mut above;
         let rest = match (&self.last, self.span) {
             (Some(last), Span::From(start, _)) if self.backwards => Span::From(start, Some(last)),
@@ -584,7 +598,8 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         seen
     }
 
-    /// Finds what keys whose newest record is too new looked like at the revision.
+    /// Finds the state, at the read's revision, of keys that have changed since. The result has `None` for
+    /// each key that did not exist then.
     fn trace(&mut self, newer: &[Newest], read: &mut RangeRead) -> Result<Vec<Option<Found>>, Fault> {
         let records = self.reading.records;
         let mut then = records.at_or_below(newer, self.at);
@@ -609,7 +624,8 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
                 found.push(live.map(|row| self.found_in(*revision, &row.kv)));
             }
         }
-        // The other records would be decompressed only to be dropped.
+        // For the remaining records only the sizes are read. There is no memory to keep them, so
+        // decompressing them would be wasted.
         for (revision, size) in rest.iter().zip(records.sizes(rest)?) {
             if size.is_none() {
                 read.gone = read.gone.max(Some(*revision));

@@ -1,4 +1,8 @@
 //! [`DecodedBatch`]: the commands of one log entry, and whether applying them can take long.
+//!
+//! Apply normally runs on the thread that also drives Raft. An entry that deletes a million keys would block
+//! that thread, and with it the heartbeats. So each entry is classified before it is applied, and a *long*
+//! one is applied on another thread. The estimate uses only the commands, not the state.
 
 use bytes::Bytes;
 
@@ -23,7 +27,7 @@ pub struct DecodedBatch {
     pub(in crate::store) value_keys: Vec<Bytes>,
     /// Whether a command was compressed, which needs feature level 3.
     pub(in crate::store) is_compressed: bool,
-    /// The leader's time in Unix milliseconds, which needs that level too.
+    /// The leader's wall-clock time for this entry, in Unix milliseconds. It also needs feature level 3.
     pub(in crate::store) stamp: Option<u64>,
 }
 
@@ -73,6 +77,7 @@ fn reads(command: &Command, value_keys: &mut Vec<Bytes>) -> usize {
     }
 }
 
+/// Counts the compares and operations of `txn`, in both branches and in nested transactions.
 fn operations(txn: &Txn) -> usize {
     let branches = txn.success.iter().chain(&txn.failure).map(|op| match op {
         TxnOp::Txn(nested) => 1 + operations(nested),
@@ -86,6 +91,8 @@ fn put_reads(put: &Put, value_keys: &mut Vec<Bytes>) -> usize {
     put.ignore_value.into()
 }
 
+/// Like [`reads`], for a transaction. It counts both branches, because the compares have not been evaluated
+/// yet.
 fn txn_reads(txn: &Txn, value_keys: &mut Vec<Bytes>) -> usize {
     let compares = txn.compares.iter().map(|compare| match compare.operand {
         _ if !compare.range_end.is_empty() => UNBOUNDED,

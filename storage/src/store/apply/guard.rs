@@ -46,7 +46,8 @@ impl<'a> Applying<'a> {
         self.is_long
     }
 
-    /// Keeps the current index for readers, before a command that may release the lock.
+    /// Saves the current index for readers. It must be called before a command that may release the lock
+    /// while its revision is incomplete.
     pub(super) fn begin_revision(&mut self) {
         if self.is_long {
             self.state.settled_root = Some(self.state.index.root());
@@ -56,7 +57,7 @@ impl<'a> Applying<'a> {
     /// Lets readers see the current index again.
     pub(super) fn end_revision(&mut self) {
         if let Some(root) = self.state.settled_root.take() {
-            // This frees every node that the revision has replaced.
+            // Dropping the root frees every node that the revision has replaced, which can take long.
             self.unlocked(|| drop(root));
         }
     }
@@ -71,8 +72,9 @@ impl<'a> Applying<'a> {
         self.unlocked(move || scan(&root, shared))
     }
 
-    /// Counts one write. After a slice of them, it pauses if readers are waiting. Handing over the lock would
-    /// not be enough: a runtime thread with many reads queued would get it only once per slice.
+    /// Counts one write. In a long entry, after every [`WRITES_PER_SLICE`] writes it releases the lock and
+    /// pauses if readers are waiting. Handing over the lock without a pause would not be enough: a runtime
+    /// thread with many reads queued would complete only one of them each time.
     pub(super) fn wrote(&mut self) {
         self.writes += 1;
         if self.is_long && self.writes >= WRITES_PER_SLICE {
@@ -96,7 +98,8 @@ impl<'a> Applying<'a> {
             self.state.events.is_empty() || self.state.settled_root.is_some(),
             "readers would see a part of a revision"
         );
-        // A compaction can remove keys meanwhile.
+        // A compaction can remove keys from the index while the lock is released, which makes the hints
+        // stale.
         self.state.key_hints = KeyHints::default();
         MutexGuard::unlocked_fair(&mut self.state, work)
     }

@@ -82,8 +82,8 @@ impl Applying<'_> {
     ) -> Result<(), Fault> {
         let Proposal { id, low, command } = proposal;
         self.note_feature_level(command.feature_level());
-        // The leader adds these checkpoints to an entry itself. They belong to no session, and nobody waits
-        // for their outcome.
+        // The leader itself adds lease checkpoints (the remaining TTLs of leases) to an entry. They belong to
+        // no session, and nobody waits for their outcome.
         if let (
             CommandId::NONE,
             Command::CheckpointLeases {
@@ -97,6 +97,7 @@ impl Applying<'_> {
         }
         // Mutant: a command that was sent again to the next leader happens twice.
         let admitted = self.admit(id, low) || mutant!("retry-applied-twice");
+        // Dropped commands are hashed too, so members that disagree about a duplicate get different hashes.
         self.hash.add_command(id, low, admitted);
         if !admitted {
             crate::cover!("apply_second_copy_dropped");
@@ -107,6 +108,8 @@ impl Applying<'_> {
         if !matches!(command.inner(), Command::Put(_)) {
             self.begin_revision();
         }
+        // Alarms and permissions are checked here even if the origin has checked them. They may have changed
+        // since, and only the state at this log position is the same on every member.
         let refusal = self
             .refused_by_alarm(&command)
             .or_else(|| self.authorize(command.actor(), &command).err());
@@ -264,6 +267,13 @@ impl State {
             return None;
         }
         self.revision += 1;
+        debug_assert!(
+            (0..)
+                .zip(&self.events)
+                .all(|(sub, event)| event.revision == Revision::new(self.revision, sub)),
+            "the changes of revision {} are not numbered consecutively",
+            self.revision
+        );
         Some(Arc::new(EventBatch {
             revision: self.revision,
             events: std::mem::take(&mut self.events),

@@ -1,9 +1,12 @@
 //! Physical compaction: finds the rows that a compaction has made unreadable, and deletes them in batches.
 //!
-//! One pass in revision order finds the dead rows of a compaction at `c`. Every row up to `c` names the
-//! previous row of its key, which is dead, and a tombstone below `c` is itself dead. What remains is each
-//! key's newest row up to `c`, without tombstones except those at `c`. Where the history links in memory
-//! give the same information, only the rows that may be dead tombstones are read, for their keys.
+//! A row is *dead* if no read at the compact revision `c` or later can reach it. One pass in revision order
+//! finds all dead rows: every row up to `c` names the previous row of its key, which is dead, and a tombstone
+//! below `c` is itself dead. What remains is each key's newest row up to `c`, without tombstones except those
+//! at `c`. [`crate::mvcc`] has an example.
+//!
+//! The history links in memory usually give the same information as the rows. The pass then reads only the
+//! rows that may be dead tombstones, because it needs their keys to remove them from the index.
 //!
 //! When the pass has collected enough rows, it pauses while they are deleted in revision order. It starts
 //! where the last finished compaction ended, and can be repeated after a crash because deletion is
@@ -40,9 +43,9 @@ pub(super) struct Compaction {
     target: u64,
     /// The next revision to scan.
     next: Revision,
-    /// Steps deferred for long reads since one of them last advanced.
+    /// The number of steps that have waited for long reads since one of those reads last made progress.
     deferred: u32,
-    /// Steps at which one of those reads had advanced.
+    /// The number of steps at which one of those reads had made progress.
     advances: u64,
     /// Dead rows that the scan is still collecting.
     gathered: DeadRows,
@@ -50,7 +53,8 @@ pub(super) struct Compaction {
     dead_rows: DeadRows,
     /// Whether the scan is complete.
     all_seen: bool,
-    /// If this pass only sweeps kept tombstones, the bytes of those that it has found.
+    /// Set if this pass is a sweep, which only deletes the tombstones that were kept for an index file. It
+    /// counts the bytes of those found so far.
     swept_bytes: Option<u64>,
 }
 
@@ -70,6 +74,7 @@ impl Checkpointer {
     pub(super) fn compaction_step(&mut self, captured: &Captured) -> Result<DeleteBatch, Fault> {
         let mut dead = DeleteBatch::default();
         let scheduled = captured.batch.meta.compact_scheduled;
+        // A sweep comes before the next compaction.
         if self.compaction.is_none()
             && let Some((first, last)) = self.kept.unneeded()
         {
@@ -92,6 +97,8 @@ impl Checkpointer {
         if captured.written < compaction.target {
             return Ok(dead);
         }
+        // Wait for long reads below the target, but only while they make progress. Otherwise one stalled
+        // client could keep the database from ever shrinking.
         let is_pinned = captured.pinned.is_some_and(|pinned| pinned < compaction.target);
         if is_pinned && self.shared.pins.has_advanced_below(compaction.target) {
             compaction.deferred = 0;
@@ -109,8 +116,8 @@ impl Checkpointer {
         if is_pinned {
             self.shared.pins.expire_below(compaction.target);
         }
-        if compaction.looks_next() {
-            compaction.look(&self.shared, self.generation, &captured.tables, &mut self.kept)?;
+        if compaction.must_scan() {
+            compaction.scan(&self.shared, self.generation, &captured.tables, &mut self.kept)?;
         } else {
             dead.deletes = compaction.dead_rows.take(COMPACTION_ROWS_PER_BATCH);
             let newest = captured.tables.newest();
@@ -148,13 +155,13 @@ impl Compaction {
     }
 
     /// Whether the next step must scan, because no rows are ready for deletion.
-    pub(super) fn looks_next(&self) -> bool {
+    pub(super) fn must_scan(&self) -> bool {
         self.dead_rows.is_empty() && !self.all_seen
     }
 
     /// Scans the next records, and queues the dead rows for deletion once there are enough or the scan is
     /// complete.
-    pub(super) fn look(
+    pub(super) fn scan(
         &mut self,
         shared: &Shared,
         generation: u64,
@@ -162,9 +169,11 @@ impl Compaction {
         kept: &mut KeptTombstones,
     ) -> Result<(), Fault> {
         let state = shared.state.lock();
+        // The links can be used only if they reach back to the scan's position, and if no snapshot has
+        // replaced the state. Before `certain_from`, a link's deletion bit only means "possibly a tombstone".
         let is_known = state.generation == generation && state.history.first_main() <= self.next.main;
         let certain_from = state.history.deletions_from();
-        let tombstones = is_known.then(|| self.look_at_links(&state.history));
+        let tombstones = is_known.then(|| self.scan_links(&state.history));
         MutexGuard::unlock_fair(state);
         match tombstones {
             Some(tombstones) => {
@@ -177,7 +186,7 @@ impl Compaction {
                     }
                 }
             }
-            None => self.look_at_rows(tables, kept)?,
+            None => self.scan_rows(tables, kept)?,
         }
         if self.all_seen || self.gathered.is_full() {
             self.dead_rows = std::mem::take(&mut self.gathered);
@@ -186,7 +195,8 @@ impl Compaction {
         Ok(())
     }
 
-    /// As [`DeadRows::add`]. A sweep skips the superseded rows, which are gone.
+    /// Like [`DeadRows::add`], except that a sweep ignores `previous`. The compaction before it has deleted
+    /// the superseded rows already.
     fn add(&mut self, revision: Revision, previous: Option<Revision>, is_deletion: bool) -> bool {
         let previous = if self.swept_bytes.is_some() {
             None
@@ -207,12 +217,12 @@ impl Compaction {
     }
 
     /// Scans the history links of the next records. Returns those that may be dead tombstones.
-    fn look_at_links(&mut self, history: &History) -> Vec<Revision> {
+    fn scan_links(&mut self, history: &History) -> Vec<Revision> {
         let mut tombstones = Vec::new();
         for _ in 0..COMPACTION_LINKS_PER_STEP {
             let revision = self.next;
-            // After a restore with a higher revision there can be many main revisions without a record up to
-            // the target.
+            // Stop at the end of the history too. After a restore that raised the revision, a great many main
+            // revisions up to the target can have no record.
             if revision.main > self.target || revision.main >= history.mains().end {
                 self.all_seen = true;
                 break;
@@ -234,7 +244,7 @@ impl Compaction {
     }
 
     /// Scans the next rows in the database, for revisions that the history in memory does not cover.
-    fn look_at_rows(&mut self, tables: &Tables, kept: &mut KeptTombstones) -> Result<(), Fault> {
+    fn scan_rows(&mut self, tables: &Tables, kept: &mut KeptTombstones) -> Result<(), Fault> {
         crate::cover!("compaction_looked_at_rows");
         let rows = tables.read_from(self.next, COMPACTION_BYTES_PER_STEP)?;
         self.all_seen = rows.is_empty();
@@ -264,7 +274,7 @@ mod tests {
         while !compaction.all_seen {
             let tables = fixture.store.reader().tables();
             compaction
-                .look(
+                .scan(
                     &fixture.store.shared,
                     generation,
                     &tables,
@@ -287,7 +297,7 @@ mod tests {
         let mut compaction = Compaction::new(None, 1 << 40);
         let mut tombstones = Vec::new();
         for _ in 0..3 {
-            tombstones.extend(compaction.look_at_links(&history));
+            tombstones.extend(compaction.scan_links(&history));
         }
         assert!(compaction.all_seen);
         assert_eq!(tombstones, [Revision::new(3, 0)]);

@@ -15,10 +15,10 @@ use crate::mutant;
 use crate::revision::Revision;
 use crate::tables::Row;
 
-/// Dead rows collected before deletion starts (32 MiB of revisions). They are deleted in revision order, so
-/// rows that share a page go together, however far apart their successors are, and the page is written once.
-/// With 1/8 of this value, members wrote about twice as much during a compaction of 1.3 million rows that had
-/// been overwritten in random order.
+/// The number of dead rows that are collected before deletion starts (32 MiB of revisions). They are found in
+/// the order of their successors, but deleted in their own revision order. Rows that share a page are then
+/// deleted together, and the page is written once. With 1/8 of this value, members wrote about twice as much
+/// during a compaction of 1.3 million rows that had been overwritten in random order.
 const MAX: usize = 2 * 1024 * 1024;
 
 /// Rows per sorted run. A higher value leaves fewer runs to merge; a lower one occupies a core for less time
@@ -39,12 +39,14 @@ pub(super) struct DeadRows {
     dead_keys: VecDeque<(Bytes, Revision)>,
 }
 
-/// Rows in history order; at least one.
+/// A non-empty list of dead rows in revision order. Runs are ordered in reverse by their first revision, so
+/// that the max-heap yields the lowest.
 struct Run(vec::IntoIter<Revision>);
 
 impl DeadRows {
-    /// Adds the row that this record makes dead in a compaction at `target`. Returns `true` if the record is
-    /// itself a dead tombstone, which is for [`DeadRows::add_tombstone`].
+    /// Examines the record at `revision` for a compaction at `target`, and adds its `previous` row, which is
+    /// dead. Returns `true` if the record is itself a dead tombstone; the caller then passes it to
+    /// [`DeadRows::add_tombstone`].
     pub(super) fn add(
         &mut self,
         target: u64,
@@ -106,17 +108,18 @@ impl DeadRows {
         std::iter::from_fn(|| self.pop()).take(rows).collect()
     }
 
-    /// Takes back the last `rows` of a [`DeadRows::take`].
+    /// Returns `rows`, the tail of the last [`DeadRows::take`], to the queue because they did not fit into
+    /// the batch.
     pub(super) fn put_back(&mut self, rows: Vec<Revision>) {
         if !rows.is_empty() {
             self.runs.push(Run(rows.into_iter()));
         }
     }
 
-    /// Removes and returns the keys whose tombstones are among `deletes`, which were taken last.
+    /// Removes and returns the keys whose tombstones are among `deletes`, the batch that was just taken.
     pub(super) fn take_keys(&mut self, deletes: &[Revision]) -> Vec<(Bytes, Revision)> {
         let last = deletes.last().copied().unwrap_or_default();
-        // They were found in history order.
+        // `dead_keys` is sorted by revision, and all earlier tombstones were taken with earlier batches.
         let dead = self
             .dead_keys
             .partition_point(|(_, tombstone)| *tombstone <= last);

@@ -1,5 +1,14 @@
-//! The [`Checkpointer`]'s part in writing index files: it begins one at a durable step, and writes a part per
-//! step.
+//! Schedules the writing of the [index file](crate::store::index_file), the cache that shortens startup.
+//!
+//! Writing a large file at once would delay checkpoints, so the [`Checkpointer`] spreads it over many steps:
+//!
+//! 1. The caller requests a file with [`Checkpointer::write_index_file`].
+//! 2. The next durable step takes a snapshot of the index and creates a temporary file. The step must be
+//!    durable, because recovery cannot use a file that is newer than the checkpoint.
+//! 3. Each later step appends one part. The last one renames the file into place.
+//!
+//! Startup works without the file, so a failure to write it does not stop the member. The file is abandoned,
+//! and the error is kept for the caller to log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,8 +25,8 @@ impl Checkpointer {
         self.index_file_wanted = true;
     }
 
-    /// Writes the remainder of the index file in progress. [`Checkpointer::take_index_file_failure`] reports
-    /// a failure.
+    /// Writes all remaining parts of the index file in progress. If that fails,
+    /// [`Checkpointer::take_index_file_failure`] returns the error.
     pub fn finish_index_file(&mut self) {
         while self.advance_index_file() {}
     }
@@ -29,9 +38,13 @@ impl Checkpointer {
         self.index_file.is_some()
     }
 
+    /// Measures how far the state has advanced past the index file on disk. `rows` is the number of rows in
+    /// the database.
     pub(super) fn index_file_age(&self, rows: u64) -> IndexFileAge {
         let state = self.shared.state.lock();
         let since = state.index_file.unwrap_or(0);
+        // The links give the exact number of newer rows, but a compaction drops them. The number of revisions
+        // is then the better estimate.
         IndexFileAge {
             behind: state.history.links_after(since).max(state.revision - since),
             void: state.index_file.is_none() || state.index_file < state.compacted,
@@ -40,8 +53,10 @@ impl Checkpointer {
         }
     }
 
+    /// Starts a new index file with the content `moment`, and abandons any file in progress.
     pub(super) fn begin_index_file(&mut self, moment: Moment) {
-        // Dropped first: it would remove the file of the one that is begun now.
+        // Drop the previous writer first. It removes its temporary file when it is dropped, and the new
+        // writer may use the same path.
         self.index_file = None;
         self.has_index_file_failed = false;
         let disk = Arc::clone(&self.shared.disk);
@@ -51,16 +66,18 @@ impl Checkpointer {
         }
     }
 
+    /// The directory that holds the database and the index file.
     fn directory(&self) -> &Path {
         self.shared.database.parent().unwrap_or(&self.shared.database)
     }
 
-    /// Whether the disk has no space for an index file outside its reserve.
+    /// Whether the free space is below the disk's reserve, which an index file must not use up.
     pub(super) fn is_disk_full(&self) -> bool {
         let space = self.shared.disk.space(self.directory());
         space.is_ok_and(|space| space.free_bytes < space.reserve_bytes())
     }
 
+    /// Records that the index file in progress could not be written.
     fn give_up_index_file(&mut self, fault: Fault) {
         crate::cover!("index_file_given_up");
         self.index_file_failure = Some(fault);
@@ -79,6 +96,8 @@ impl Checkpointer {
         };
         let shared = &self.shared;
         let generation = self.generation;
+        // The writer reads the history links from the live state. If a snapshot has replaced that state, they
+        // no longer match the entries already written, and the file must be abandoned.
         let mut is_current = true;
         if self.is_disk_full() {
             let full = std::io::ErrorKind::StorageFull.into();
@@ -96,6 +115,7 @@ impl Checkpointer {
                 shared.state.lock().index_file = Some(writer.revision());
             }
             Ok(false) if is_current => self.index_file = Some(writer),
+            // A snapshot has replaced the state. Dropping the writer removes its temporary file.
             Ok(_) => {}
             Err(fault) => self.give_up_index_file(fault),
         }

@@ -1,10 +1,37 @@
-//! [`Checkpointer`]: write-behind from the in-memory state to the database.
+//! [`Checkpointer`]: writes the in-memory state to the database, in the background.
 //!
-//! Each step captures the changes since the previous step, between two log entries, and writes them in one
-//! transaction with the log position that they belong to. A step also does a bounded amount of background
-//! work: compaction (`compaction`, `dead_rows`, `tombstones`), writing the index file (`index_files`), row
-//! verification (`verify`) and hole punching. The caller decides when to step and which steps are durable. It
-//! also paces the steps of a `rewrite`.
+//! A write is durable once it is in the Raft log, so apply changes only memory. A *checkpoint* is the state
+//! of the database after exactly one log entry. It bounds how much of the log a restart must replay, and lets
+//! the member purge the log up to that entry.
+//!
+//! Each *step* captures the changes since the previous step, between two log entries, and writes them in one
+//! transaction together with the log position that they belong to. A *durable* step ends with an fsync, and
+//! so makes a checkpoint. Other steps only move records out of memory, and a crash can undo them. The caller
+//! decides when to step and which steps are durable.
+//!
+//! # Example: a crash between two checkpoints
+//!
+//! | event | applied in memory | in the database | durable |
+//! |---|---|---|---|
+//! | entries 0 and 1 put `a` and `b` | 1 | | |
+//! | a durable step | 1 | 1 | 1 |
+//! | entry 2 puts `c`, and a step without fsync follows | 2 | 2 | 1 |
+//! | entry 3 puts `d` | 3 | 2 | 1 |
+//! | the power fails, and the member restarts | 1 | 1 | 1 |
+//! | the member replays entries 2 and 3 from its log | 3 | 1 | 1 |
+//!
+//! On the restart, [recovery](super::recovery) rebuilds the index from the checkpoint, and verifies it
+//! against the hash that was stored with it. Apply is deterministic, so the replay gives `c` and `d` the
+//! revisions that they had before the crash. If the log had been purged up to entry 2, `c` would be lost.
+//! That is why only a durable step reports a position in [`CheckpointStep::durable`].
+//!
+//! The test `a_crash_between_two_checkpoints` in `store/example_tests.rs` runs this example.
+//!
+//! # Background work
+//!
+//! A step also does a bounded amount of other work: compaction (`compaction`, `dead_rows`, `tombstones`),
+//! writing the index file (`index_files`), row verification (`verify`), and returning free blocks to the file
+//! system (hole punching). The caller also paces the steps of a `rewrite`.
 
 mod compaction;
 mod dead_rows;
@@ -48,9 +75,11 @@ pub struct Checkpointer {
     space_steps: u8,
     /// Whether there are free blocks to reclaim now.
     space_is_free: bool,
-    /// The newest compaction that has nothing left to delete except kept tombstones.
+    /// The newest compaction whose pass is complete. Only the tombstones that are kept for the index file can
+    /// remain.
     passed: Option<u64>,
-    /// The newest value of `passed` at which the kept tombstones were few.
+    /// The newest compaction that is reported as finished. It follows `passed`, but only while the kept
+    /// tombstones take little space.
     finished: Option<u64>,
     keeps: KeepTombstones,
     kept: KeptTombstones,
@@ -99,8 +128,8 @@ pub struct CheckpointStep {
     pub index_file: IndexFileAge,
 }
 
-/// What happens within a [`Checkpointer::step_observed`]. It lets the caller distinguish much work from a
-/// stalled disk.
+/// A progress report from within [`Checkpointer::step_observed`]. It lets the caller distinguish a long step
+/// from a stalled disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StepEvent {
@@ -125,7 +154,7 @@ pub struct IndexFileAge {
     pub rows: u64,
 }
 
-/// The changes that the database lacks, captured between two log entries.
+/// The changes that are not yet in the database, captured between two log entries.
 struct Captured {
     tables: Arc<Tables>,
     batch: WriteBatch,
@@ -170,8 +199,8 @@ impl Checkpointer {
         }
     }
 
-    /// Makes the next durable steps commit even if nothing is new, which frees the pages that finished
-    /// readers have pinned.
+    /// Makes the next durable steps commit even if nothing is new. redb frees pages only during a commit, so
+    /// this releases the pages that finished read transactions were holding.
     pub fn free_pages(&mut self) {
         self.space_steps = FREED_AFTER;
     }
@@ -232,8 +261,8 @@ impl Checkpointer {
         captured.batch.meta.compact_finished = self.fully_compacted();
         captured.batch.meta.log_end = self.log_end;
         let applied = captured.batch.meta.applied;
-        let stands = Some((applied, self.fully_compacted()));
-        let is_new = stands != self.written || !dead.deletes.is_empty();
+        let progress = Some((applied, self.fully_compacted()));
+        let is_new = progress != self.written || !dead.deletes.is_empty();
         // A durable step must commit even without new rows if an earlier commit was not synced. It would
         // otherwise report a position that a crash can undo, and the log would be purged up to there.
         if is_new || (durable && (self.unsynced || self.space_steps > 0)) {
@@ -244,7 +273,7 @@ impl Checkpointer {
             if let Some(rewrite) = &mut self.rewrite {
                 rewrite.follow(&captured.batch);
             }
-            self.written = stands;
+            self.written = progress;
             self.unsynced = !durable;
             if !captured.batch.deletes.is_empty() {
                 self.space_steps = FREED_AFTER;
@@ -266,9 +295,14 @@ impl Checkpointer {
         // otherwise find them neither in memory nor in the database.
         let current = self.settle(&captured, dead, durable);
         let is_compacting = self.passed < captured.batch.meta.compact_scheduled;
+        // Do at most one more kind of background work, so that the step stays short.
         if let Some(moment) = captured.moment.take()
             && current
         {
+            debug_assert!(
+                durable && !self.unsynced,
+                "the index file would be ahead of the checkpoint"
+            );
             self.begin_index_file(moment);
         } else if self.index_file.is_some() {
             self.index_file_step();
@@ -307,12 +341,12 @@ impl Checkpointer {
             return Ok(false);
         }
         if let Some(compaction) = &mut self.compaction {
-            if !compaction.looks_next() {
+            if !compaction.must_scan() {
                 return Ok(false);
             }
             crate::cover!("compaction_looked_without_commit");
-            // The step that began it has written all rows that it is about.
-            compaction.look(&self.shared, self.generation, &tables, &mut self.kept)?;
+            // The step that began the compaction has written all rows up to its target.
+            compaction.scan(&self.shared, self.generation, &tables, &mut self.kept)?;
         } else if self.index_file.is_some() {
             crate::cover!("index_file_bitten_without_commit");
             self.index_file_step();
@@ -332,7 +366,7 @@ impl Checkpointer {
         self.step_without_commit()
     }
 
-    /// Writes what was captured.
+    /// Writes the captured changes in one transaction, with an fsync if `durable`.
     fn commit(&self, captured: &Captured, durable: bool, observe: &dyn Fn(StepEvent)) -> Result<(), Fault> {
         let deletes = !captured.batch.deletes.is_empty();
         let finishes = self
@@ -362,7 +396,8 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Captures the changes that the database lacks. Waits until the current log entry is fully applied.
+    /// Captures the changes that are not yet in the database. Waits until the current log entry is fully
+    /// applied.
     fn capture(&mut self, durable: bool, observe: &dyn Fn(StepEvent)) -> Result<Captured, Fault> {
         let entry = self.shared.entry.try_lock().unwrap_or_else(|| {
             observe(StepEvent::WaitsForApply);
@@ -379,6 +414,12 @@ impl Checkpointer {
                 what: format!("no checkpoint is written, because log entry {at} is only partly applied"),
             });
         }
+        debug_assert!(
+            state.events.is_empty() && state.settled_root.is_none(),
+            "a checkpoint would hold a part of a revision"
+        );
+        // If a snapshot has replaced the state and the database, all work in progress on the old ones is
+        // void.
         if state.generation != self.generation {
             self.generation = state.generation;
             self.passed = state.fully_compacted;
@@ -413,7 +454,8 @@ impl Checkpointer {
         }
         let tables = Arc::clone(&state.tables);
         let moment = (durable && std::mem::take(&mut self.index_file_wanted)).then(|| state.moment());
-        // A read that begins after this needs nothing that a compaction up to here can delete.
+        // This is read under the state lock. A read that is pinned later is at or above the captured compact
+        // revision, so it needs no row that this step can delete.
         let pinned = self.shared.pins.oldest();
         MutexGuard::unlock_fair(state);
         MutexGuard::unlock_fair(entry);
@@ -435,14 +477,19 @@ impl Checkpointer {
             crate::cover!("checkpoint_of_replaced_state");
             return false;
         }
+        debug_assert!(
+            captured.batch.meta.applied <= state.applied && captured.batch.meta.revision <= state.revision,
+            "the checkpoint is ahead of the applied state"
+        );
         state.overlay.mark_written(captured.batch.meta.revision);
         self.shared.projected_size.checkpointed(&state);
-        // An index file in progress must get all links of its checkpoint, since a crash can undo the
-        // compaction.
+        // Keep the links while an index file is being written. A crash can undo the compaction, and recovery
+        // would then need links that the file does not have.
         if self.index_file.is_none()
             && let Some(finished) = self.fully_compacted()
         {
-            // A tombstone at this revision is for the next compaction.
+            // The links of `finished` itself stay, because the next compaction must find the tombstones at
+            // that revision.
             state.history.truncate_before(finished);
         }
         if durable {

@@ -1,4 +1,8 @@
-//! The [`Checkpointer`]'s part of a rewrite of the database: it interleaves the copy with its own writes.
+//! Runs a rewrite of the database from the [`Checkpointer`].
+//!
+//! A rewrite copies all rows into a new file while the member keeps serving, and then replaces the old file.
+//! It runs in steps on the same thread as the checkpoints, and each checkpoint in between is passed to the
+//! rewrite, so that the copy misses no change.
 
 use std::sync::Arc;
 

@@ -1,22 +1,25 @@
 //! The dead tombstones that a compaction keeps for the index file.
 //!
-//! Recovery updates the index file's entries from the newer rows. It needs only the newest row of each key,
-//! and a compaction deletes such a row only if it is a tombstone. So a compaction keeps the tombstones that
-//! are newer than the file, and deletes all else. Once a newer file exists, a second pass (the sweep) deletes
-//! them.
+//! Recovery updates the index file's entries from the rows that are newer than the file. Suppose the file
+//! lists `foo` at revision 10, `foo` is deleted at 12, and the store is compacted at 15. If the compaction
+//! deleted the tombstone, no row would tell recovery that `foo` is gone. Recovery would notice the wrong
+//! hash, and would have to read all rows.
 //!
-//! Meanwhile the state record reports the compaction as finished only up to the oldest kept tombstone. After
-//! a restart, every release therefore resumes it there.
+//! So a compaction keeps the tombstones that are newer than the index file, and deletes all other dead rows.
+//! Once a newer file exists, a second pass (the *sweep*) deletes those tombstones.
 //!
-//! Freeing space never waits for an index file. If the tombstones are in the way, the file is given up
-//! instead.
+//! Until then, the checkpoint reports the compaction as finished only up to the oldest kept tombstone. After
+//! a restart the compaction therefore resumes there, even under an older release that knows no sweep.
+//!
+//! Freeing space never waits for an index file. If the space of the tombstones is needed, they are deleted,
+//! and the index file becomes unusable.
 
 use super::{Captured, Checkpointer};
 use crate::command::AlarmKind;
 use crate::revision::Revision;
 use crate::tables::Row;
 
-/// Kept tombstones are few while they take at most one in this many bytes of all rows.
+/// Kept tombstones count as few while they take at most 1/`FEW_PART` of the bytes of all rows.
 const FEW_PART: u64 = 32;
 
 /// Approximate bytes of a row without its record.
@@ -40,9 +43,9 @@ pub enum KeepTombstones {
 pub(super) struct KeptTombstones {
     /// The revision of the oldest usable index file, complete or in progress.
     file: Option<u64>,
-    /// The first and the last main revision that may have such a tombstone.
+    /// The first and the last main revision that may have a kept tombstone; `None` if none is kept.
     mains: Option<(u64, u64)>,
-    /// An upper bound on their size.
+    /// An upper bound on the size of the kept tombstones, in bytes.
     bytes: u64,
 }
 
@@ -114,7 +117,8 @@ impl Checkpointer {
         if !must_go && self.kept.bytes <= captured.tables.contents().row_bytes / FEW_PART {
             self.finished = self.passed;
         } else if must_go || self.keeps == KeepTombstones::Few {
-            // The complete file stays on disk, where it is of use until the deletions are durable.
+            // Stop counting on the index files that need these tombstones, so that a sweep deletes them. The
+            // complete file stays on disk, because recovery can use it until the deletions are durable.
             self.shared.state.lock().index_file.take_if(|file| *file < last);
             self.index_file.take_if(|writer| writer.revision() < last);
             self.note_index_files();

@@ -19,14 +19,16 @@ pub(super) struct Verification {
     rest: Range<Revision>,
     /// The scan of `rest` in the newest commit, once a step has opened it.
     rows: Option<Rows>,
-    /// Rows that have been verified, or deleted before their turn.
+    /// The number of rows that have been verified, or that a compaction deleted before the scan reached them.
     found: u64,
-    /// Rows that the state record counted.
+    /// The number of rows according to the checkpoint. If fewer are found, rows have been lost.
     expected: u64,
 }
 
 impl Verification {
-    /// Prepares for a commit that deletes `deletes`, which are sorted and may be missing already.
+    /// Ends the scan's read transaction before a commit that deletes the rows `deletes`. The scan will not
+    /// see those rows, so they are counted now. `deletes` is sorted, and can name a row twice or one that no
+    /// longer exists.
     pub(super) fn before_commit(&mut self, tables: &Tables, deletes: &[Revision]) -> Result<(), Fault> {
         self.rows = None;
         let newest = tables.newest();

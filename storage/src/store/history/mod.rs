@@ -68,8 +68,8 @@ impl StoreReader {
         let mut has_walked_far = false;
         loop {
             let wanted_bytes = bytes - sample.own_bytes;
-            // A scan cannot stop within a revision, so a walk is worth trying for as long as a large one
-            // would take.
+            // A scan cannot stop within a revision. If the next revision is large, first try a walk, and
+            // allow it as many steps as the scan of that revision would cost.
             let revision_cost = self.scan_cost_of(history.next);
             if !has_walked_far && revision_cost > keys.max(SHORT_WALK_STEPS) {
                 (walk_steps, has_walked_far) = (Some(revision_cost), true);
@@ -94,7 +94,8 @@ impl StoreReader {
                 return Ok(history);
             }
 
-            // A long walk that has given up is not repeated, since the estimate has proved wrong.
+            // At most one long walk is tried. If it ran out of steps, the estimate was wrong, and would be
+            // wrong again.
             let rows_left = self.shared.state.lock().history.links_after(history.next - 1);
             walk_steps = match has_walked_far {
                 true => None,

@@ -1,8 +1,8 @@
-//! [`SavedEvents`]: a copy in memory of compacted events, for the watchers of a member that has missed the
-//! compaction.
+//! [`SavedEvents`]: an in-memory copy of compacted events, kept for the watchers of a lagging member.
 //!
-//! Such a member may send its watchers to this one. The events are copied before their rows are deleted, so
-//! no compaction waits for it.
+//! A member that has fallen behind may send its watchers to this member. If this member has compacted their
+//! revisions meanwhile, they would be canceled, although they were never slow themselves. So a compaction
+//! first copies the events that they may need. It does not have to wait for the lagging member.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::store::{Shared, StoreReader};
 /// The size limit of the copy, as a multiple of the event ring's. That is 64 MiB by default.
 const RINGS_MAX: usize = 12;
 
-/// Approximate memory of an event beside its record.
+/// Approximate memory that an event takes in addition to its record.
 const EVENT_OVERHEAD_BYTES: usize = 2 * size_of::<Event>();
 
 /// Bytes of rows that are read from the database at once.
@@ -31,10 +31,10 @@ const RETURNED_REVISIONS_MAX: usize = 4096;
 
 /// The compacted events that another member's watchers may need.
 pub(in crate::store) struct SavedEvents {
-    /// The oldest revision that they may need. It has its own lock, because `events` stays locked during disk
-    /// reads.
+    /// The oldest revision that those watchers may need. It has its own lock, because `events` stays locked
+    /// during disk reads.
     wanted_from: Mutex<Option<u64>>,
-    /// It is locked before the store's state.
+    /// The saved events. To avoid a deadlock, take this lock before the store's state lock.
     pub(in crate::store) events: Mutex<Events>,
     bytes_max: usize,
 }
@@ -121,6 +121,8 @@ impl Shared {
         }
         let wanted_from = *self.saved.wanted_from.lock();
         events.trim(wanted_from);
+        // The new copy has three parts: the events saved earlier, then rows from the database, then the
+        // newest events from the ring. If it turns out too large, `events` stays empty.
         let mut earlier = std::mem::replace(&mut *events, Events::new(Some(compacted)));
         let Some(wanted_from) = wanted_from.filter(|from| *from < compacted) else {
             return Ok(());
@@ -134,7 +136,8 @@ impl Shared {
             .oldest()
             .map(|oldest| self.event_ring.read_from(first.max(oldest), compacted))
         {
-            // The ring gets a revision a moment after the state does.
+            // Use the ring only if it has reached the compact revision. Apply pushes a revision into the ring
+            // shortly after it has changed the state.
             Some(RingRead::Batches(mut batches))
                 if batches.last().is_some_and(|last| last.revision >= compacted) =>
             {

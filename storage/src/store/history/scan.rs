@@ -85,7 +85,8 @@ impl StoreReader {
     }
 }
 
-/// Drops the rows at the compact revision that are superseded within that same revision.
+/// Drops the rows at the compact revision that a later change in the same revision supersedes. The compaction
+/// deletes those rows in the background, and the result must not depend on how far it has got.
 pub(super) fn forget_replaced(rows: &mut Vec<(Revision, Arc<Row>)>, compacted: u64) {
     let at_it = rows.iter().take_while(|(revision, _)| revision.main == compacted);
     let replaced: HashSet<_> = at_it.filter_map(|(_, row)| row.previous).collect();
@@ -109,7 +110,8 @@ pub(super) fn event_batches(rows: &[(Revision, Arc<Row>)], compacted: Option<u64
 /// Rebuilds the event of one row.
 fn event(revision: Revision, row: &Row, compacted: Option<u64>) -> Option<Event> {
     let created = KeyValue::decode(&row.kv)?.version == 1;
-    // A created key's record before is a tombstone. At the compact revision, what was before is forgotten.
+    // An event has no previous pair if it creates its key, because the previous record is then a tombstone at
+    // most. It also has none at or below the compact revision, where the previous record is compacted.
     let has_previous = !created && compacted.is_none_or(|compacted| revision.main > compacted);
     Some(Event {
         kind: if row.tombstone {
@@ -155,7 +157,7 @@ impl Shared {
                 let rows = rows.into_iter();
                 return Ok(rows.map(|(revision, row)| (revision, Arc::new(row))).collect());
             }
-            // Compaction has deleted all there was before.
+            // A compaction has deleted all rows from `from` up to the overlay, so continue in the overlay.
             from = Revision::new(in_memory, 0);
         }
     }

@@ -18,8 +18,8 @@ use crate::store::Shared;
 use crate::store::recovery::FIRST_REVISION;
 use crate::store::state::row_missing;
 
-/// Number of the oldest changes that a walk keeps, plus the rest of their last revision. It bounds the walk's
-/// memory.
+/// A walk keeps only this many of the oldest changes that it finds, plus the rest of their last revision.
+/// This bounds its memory; the next call finds the newer changes again.
 const CHANGES_KEPT: usize = if cfg!(test) { 4 } else { 4096 };
 
 /// Number of history links that a walk follows before it releases the state lock to apply.
@@ -87,7 +87,7 @@ pub(super) fn read(
     Ok(Some(history))
 }
 
-/// The oldest changes of a span from one main revision on.
+/// Collects the revisions of a span's oldest changes, from the main revision `from` on.
 struct Changes {
     from: u64,
     /// The first main revision whose links are followed.

@@ -5,6 +5,25 @@
 //! the resulting live keys match the checkpoint's rolling hash; otherwise all rows are read. It is written
 //! incrementally under a temporary name, and renamed once it is complete and durable.
 //!
+//! # Example
+//!
+//! Revisions 2 to 4 put `a`, `b` and `c`, and an index file is written at revision 4. Three more commands and
+//! a checkpoint follow. On a restart, recovery reads the file and only the three newer rows, and merges them
+//! by key:
+//!
+//! | key | entry in the file | newer row | entry in the rebuilt index |
+//! |---|---|---|---|
+//! | `a` | revision 2 | put at 5 | revision 5 |
+//! | `b` | revision 3 | delete at 6 | tombstone at 6 |
+//! | `c` | revision 4 | | revision 4 |
+//! | `d` | | put at 7 | revision 7 |
+//!
+//! Without the file, recovery reads all six rows and builds the same index. The file has no values, so it is
+//! much smaller than the database. The test `a_restart_reads_only_the_rows_after_the_index_file` in
+//! `store/example_tests.rs` runs this example.
+//!
+//! # Format
+//!
 //! The file holds the state at one revision R, that of a durable checkpoint:
 //!
 //! ```text

@@ -1,4 +1,7 @@
-//! [`Reader`]: parses and validates an index file.
+//! [`Reader`]: parses and validates an [index file](super), whose format is described there.
+//!
+//! The file is only a cache, so every problem with it, even an I/O error, is reported as [`Unfit`]. Recovery
+//! then reads all rows instead.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,9 +41,9 @@ pub(crate) struct Reader {
     frames: u64,
     revision: u64,
     entries: u64,
-    /// The last key of the frame before.
+    /// The last key of the previous frame, for checking that the keys ascend across frames.
     last: Bytes,
-    /// What was read and is of the next part.
+    /// A frame that was read ahead and belongs to the next section.
     next: Option<Frame>,
     key: Option<Arc<Key>>,
 }
@@ -163,8 +166,8 @@ impl Reader {
             frame = self.frame()?;
         }
         let mut end = Fields(&frame.payload);
-        let said = (end.u64(), end.u64(), end.u64());
-        let first_main = said.2.filter(|main| *main <= self.revision + 1);
+        let declared = (end.u64(), end.u64(), end.u64());
+        let first_main = declared.2.filter(|main| *main <= self.revision + 1);
         let history = history.or_else(|| first_main.map(History::new));
         let found = (
             self.revision,
@@ -172,16 +175,17 @@ impl Reader {
             history.as_ref().map(History::first_main),
         );
         match history {
-            Some(mut history) if frame.kind == END && said == (Some(found.0), Some(found.1), found.2) => {
+            Some(mut history) if frame.kind == END && declared == (Some(found.0), Some(found.1), found.2) => {
                 history.forget_deletions();
                 Ok(history)
             }
             _ => Err(self.unfit(format!(
-                "the end frame has {said:?}, but the file holds {found:?}"
+                "the end frame has {declared:?}, but the file holds {found:?}"
             ))),
         }
     }
 
+    /// Returns the next frame, after verifying its checksum and decrypting it.
     fn frame(&mut self) -> Result<Frame, Unfit> {
         if let Some(frame) = self.next.take() {
             return Ok(frame);
@@ -195,6 +199,7 @@ impl Reader {
         let mut fields = Fields(&head[4..]);
         let (length, sum) = (fields.u32().unwrap_or(0), fields.u32().unwrap_or(0));
         let payload_at = self.offset + FRAME_HEADER_BYTES as u64;
+        // The length is not verified yet. Check it before allocating, because a corrupt one could be 4 GiB.
         if u64::from(length) > self.length.saturating_sub(payload_at) {
             return Err(self.unfit(format!("the frame at byte {} is truncated", self.offset)));
         }
@@ -227,7 +232,8 @@ impl Reader {
     }
 }
 
-/// The entries of one frame. Their keys share one buffer.
+/// Decodes the entries of one frame, whose keys then share one buffer. Returns `None` if the frame is
+/// malformed.
 fn decode_entries(mut payload: &[u8]) -> Option<Vec<Entry>> {
     let mut text: Vec<u8> = Vec::with_capacity(2 * payload.len());
     let mut entries = Vec::new();
@@ -251,7 +257,7 @@ fn decode_entries(mut payload: &[u8]) -> Option<Vec<Entry>> {
     Some(entries.into_iter().map(entry).collect())
 }
 
-/// Takes the part of an entry that follows its key.
+/// Decodes the part of an entry that follows its key, and advances `payload` past it.
 pub(crate) fn decode_meta(payload: &mut &[u8]) -> Option<KeyMeta> {
     let mut number = || take_varint(payload);
     let create = number()?;
@@ -265,13 +271,14 @@ pub(crate) fn decode_meta(payload: &mut &[u8]) -> Option<KeyMeta> {
         modified,
         version,
         lease,
-        // The index has no room for more.
+        // The index stores the size in 31 bits, and would panic on a larger one.
         bytes: (bytes < 1 << 31).then_some(bytes)?,
         live: bytes_and_live & 1 == 1,
     })
 }
 
-/// Adds the changes of one frame.
+/// Adds the changes of one frame to `changes`. Returns `None` if the frame is malformed, does not continue
+/// the previous frame, or goes beyond the file's `revision`.
 fn read_changes(payload: &[u8], revision: u64, changes: &mut Option<LiveChanges>) -> Option<()> {
     let mut fields = Fields(payload);
     let mut main = fields.u64()?;
@@ -294,7 +301,8 @@ fn read_changes(payload: &[u8], revision: u64, changes: &mut Option<LiveChanges>
     Some(())
 }
 
-/// Adds the links of one frame.
+/// Adds the links of one frame to `history`. Returns `None` if the frame is malformed, overlaps the previous
+/// frame, or goes beyond the file's `revision`.
 fn read_links(payload: &[u8], revision: u64, history: &mut Option<History>) -> Option<()> {
     let mut fields = Fields(payload);
     let mut main = fields.u64()?;

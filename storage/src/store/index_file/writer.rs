@@ -1,4 +1,8 @@
-//! [`Writer`]: writes an index file incrementally.
+//! [`Writer`]: writes an [index file](super) in small steps, while apply continues.
+//!
+//! The keys and the recent changes come from snapshots that were taken when the file was begun. The history
+//! links have no snapshots, so they are copied from the live state, a few at a time under its lock. That is
+//! safe because the links of past revisions never change; they can only be dropped.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -41,7 +45,7 @@ pub(crate) struct Writer {
     /// Bytes in the file.
     written: u64,
     frames: u64,
-    /// The state that is written, and its revision.
+    /// The snapshot of the index that is being written. `revision` is its main revision.
     root: IndexRoot,
     revision: u64,
     section: Section,
@@ -57,13 +61,13 @@ pub(crate) struct Writer {
 /// A function that calls its argument with the history, under the state lock.
 pub(crate) type WithHistory<'a> = dyn FnMut(&mut dyn FnMut(&History)) + 'a;
 
-/// What comes next.
+/// The section that the next step continues, and its position in that section.
 enum Section {
-    /// These changes.
+    /// The key creations and deletions that remain to be written.
     Changes(LiveChanges),
-    /// Keys from this one on.
+    /// The index entries, from this key on.
     Entries(Vec<u8>),
-    /// Links of the main revisions from this one on.
+    /// The history links, from this main revision on.
     Links(u64),
     Ended,
 }
@@ -71,11 +75,11 @@ enum Section {
 /// Why the copying of links pauses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pause {
-    /// Others want the lock.
+    /// The state lock must be released, so that apply does not wait for long.
     Lock,
     /// The next links have been compacted away.
     Gap,
-    /// There are no more.
+    /// All links up to the file's revision are copied.
     End,
 }
 
@@ -156,7 +160,7 @@ impl Writer {
         Ok(false)
     }
 
-    /// One frame of the oldest of `changes`.
+    /// Writes one frame with the oldest of `changes`.
     fn put_changes(&mut self, mut changes: LiveChanges) -> Result<(), Fault> {
         self.begin_frame();
         let mut main = changes.complete_after();
@@ -181,7 +185,7 @@ impl Writer {
         Ok(())
     }
 
-    /// One frame of entries from the key `from` on.
+    /// Writes one frame of entries, from the key `from` on.
     fn put_entries(&mut self, from: &[u8]) -> Result<(), Fault> {
         self.begin_frame();
         let (frame, entries) = (&mut self.frame, &mut self.entries);
@@ -204,13 +208,14 @@ impl Writer {
         });
         self.section = match last {
             Some(mut last) => {
-                // The next key in the order of keys.
+                // Appending a zero byte gives the smallest key above the last one written.
                 last.push(0);
                 self.end_frame(ENTRIES)?;
                 Section::Entries(last)
             }
             None => {
-                // From here on only links are needed, and writes need not copy nodes for our sake.
+                // All entries are written. Release the snapshot, so that apply stops copying nodes on its
+                // account.
                 self.root = IndexRoot::default();
                 Section::Links(0)
             }
@@ -218,7 +223,7 @@ impl Writer {
         Ok(())
     }
 
-    /// One frame of links of the main revisions from `from` on.
+    /// Writes one frame of links, from the main revision `from` on.
     fn put_links(&mut self, mut from: u64, history: &mut WithHistory<'_>) -> Result<(), Fault> {
         const FIRST_MAIN: std::ops::Range<usize> = FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + 8;
         self.begin_frame();
@@ -231,7 +236,8 @@ impl Writer {
                 let known = history.mains();
                 let end = known.end.min(self.revision + 1);
                 if known.start > from {
-                    // Forgotten, at first or meanwhile: what follows the gap is in a frame of its own.
+                    // The links from `from` on were compacted, before this file was begun or since. A frame
+                    // holds consecutive revisions, so the links after the gap need a new frame.
                     if mains > 0 {
                         pause = Pause::Gap;
                         return;
@@ -275,7 +281,7 @@ impl Writer {
         self.frame.resize(FRAME_HEADER_BYTES, 0);
     }
 
-    /// Writes the frame.
+    /// Encrypts the buffered frame if there is a key, fills in its header, and appends it to the file.
     fn end_frame(&mut self, kind: u8) -> Result<(), Fault> {
         if kind != HEADER
             && let Some(key) = &self.key
@@ -308,7 +314,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if !self.installed {
-            // If this fails, the next start does it.
+            // If the removal fails, the next startup removes the file.
             let _ = self.disk.remove(&self.temporary);
         }
     }

@@ -1,6 +1,9 @@
 //! The reads that only a command's response needs: the ranges of a transaction, and `prev_kv`.
 //!
-//! They change no state and reject nothing, so each member decides for itself whether and when to make them.
+//! These reads change no state and cannot cause a rejection, so they need not be the same on all members.
+//! Only the member whose client is waiting makes them. It reads small, cached results during apply. For any
+//! other result it *defers* the read: it saves the index as the operation saw it, and the request's handler
+//! reads from that later. A large response therefore does not delay the commands after it.
 
 mod saved_keys;
 
@@ -106,12 +109,14 @@ pub(super) struct Responder<'a> {
     mode: ResponseReads,
     /// Operations seen so far.
     operations: usize,
-    /// Operation number, range and, unless the range names a revision, the state at that operation.
+    /// The deferred reads. Each has its operation number, its range and, unless the range names a revision,
+    /// the state that the operation saw.
     deferred: Vec<(usize, Range, Option<Moment>)>,
     saved_keys: SavedKeys,
 }
 
-/// The state that a deferred read must see. It becomes a [`Basis`], whose fields these are.
+/// The state that a deferred read must see. [`Responder::finish`] turns it into a [`Basis`], where the fields
+/// are described.
 struct Moment {
     keys: Saved,
     present: u64,
@@ -139,6 +144,8 @@ impl<'a> Responder<'a> {
         range_end: &Bytes,
     ) -> Result<Vec<Bytes>, Fault> {
         if !wanted {
+            // The operation still takes a number, because the results are matched to the operations by
+            // position.
             self.operations += 1;
             return Ok(Vec::new());
         }
