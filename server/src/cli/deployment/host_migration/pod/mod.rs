@@ -9,7 +9,8 @@
 //! 2. Wait until the container runtime has stopped both pods, and then for [`SETTLING_TIME`]. The kubelet can
 //!    still start a container after its manifest was removed, so the absence of a process proves nothing.
 //!    Only now may the data be converted.
-//! 3. Install the store's new manifest, and restore that of kube-apiserver unchanged.
+//! 3. Remove the stopped pods, so that the kubelet does not treat the next start as a crash loop.
+//! 4. Install the store's new manifest, and restore that of kube-apiserver unchanged.
 //!
 //! `manifest.rs` reads and edits a manifest, `runtime.rs` calls the container runtime, `api_server.rs` parks
 //! kube-apiserver, and `checks.rs` has the checks that come first.
@@ -183,7 +184,7 @@ impl Pod {
     /// Pulls etcd's `image` for the way back, since the kubelet deletes unused images.
     pub(super) fn prepare_leave(&self, image: &str) -> anyhow::Result<()> {
         if self.has_kelsons_image() && image == self.image() {
-            bail!("--image names Kelson's image, and must name etcd's");
+            bail!("--image names Kelson's image, but must name etcd's");
         }
         if self.in_charge() == Some(Server::Kelson) && image != self.image() {
             system::write_file(KELSON_IMAGE_FILE, 0o644, format!("{}\n", self.image()))?;
@@ -196,7 +197,7 @@ impl Pod {
     pub(super) fn switch_to_kelson(&self) -> anyhow::Result<()> {
         let data_dir = self.settings.data_dir();
         if !paths::has_member(&data_dir) {
-            bail!("{} holds no member", data_dir.display());
+            bail!("{} has no member data", data_dir.display());
         }
         if self.has_kelsons_image() {
             self.replace_by(&self.manifest)?;
@@ -214,7 +215,7 @@ impl Pod {
     pub(super) fn start_etcd(&self) -> anyhow::Result<()> {
         if !has_etcd_database(&self.settings.data_dir()) {
             bail!(
-                "{} holds no member in etcd's format",
+                "{} has no member data in etcd's format",
                 self.settings.data_dir().display()
             );
         }
@@ -270,6 +271,7 @@ impl Pod {
         loop {
             match self.stop_pods(began.elapsed()) {
                 Ok(()) if gone_since.get_or_insert_with(Instant::now).elapsed() >= SETTLING_TIME => {
+                    self.remove_stopped_pods();
                     return system::remove(STOPPING_FILE);
                 }
                 Ok(()) => {}
@@ -277,6 +279,23 @@ impl Pod {
                 Err(_) => gone_since = None,
             }
             system::pause(POLL_INTERVAL);
+        }
+    }
+
+    /// Removes the stopped sandboxes of both parked pods.
+    ///
+    /// An unchanged manifest gives the same pod again. If the kubelet still finds that pod's exited container,
+    /// it counts the next start as a restart after a crash, and delays it by 10 s. The delay doubles with each
+    /// further switch, up to 5 minutes. Errors are ignored, because that delay is their only consequence.
+    fn remove_stopped_pods(&self) {
+        let Ok(sandboxes) = Sandboxes::stopped() else {
+            return;
+        };
+        let api_server_pod = api_server::manifest().map(|manifest| manifest.pod_name());
+        for pod in api_server_pod.into_iter().chain([self.manifest.pod_name()]) {
+            for sandbox in sandboxes.of(&pod) {
+                let _ = runtime::remove(sandbox);
+            }
         }
     }
 

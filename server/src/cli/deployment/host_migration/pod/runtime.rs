@@ -20,7 +20,7 @@ fn list(words: &[&str], field: &str) -> anyhow::Result<Vec<Value>> {
         .unwrap_or_default())
 }
 
-/// The pod sandboxes that the runtime has not stopped. The kubelet can start a container only in those.
+/// The node's pod sandboxes that are in one state.
 pub(super) struct Sandboxes {
     all: Vec<Value>,
     /// The static pods of the node.
@@ -28,10 +28,20 @@ pub(super) struct Sandboxes {
 }
 
 impl Sandboxes {
+    /// Lists the sandboxes that the runtime has not stopped. The kubelet can start a container only in those.
     pub(super) fn list() -> anyhow::Result<Self> {
+        Self::in_state("ready")
+    }
+
+    /// Lists the stopped sandboxes, which stay until the kubelet's next garbage collection.
+    pub(super) fn stopped() -> anyhow::Result<Self> {
+        Self::in_state("notready")
+    }
+
+    fn in_state(state: &str) -> anyhow::Result<Self> {
         let manifests = Manifest::all_installed();
         Ok(Self {
-            all: list(&["pods", "--state", "ready"], "items")?,
+            all: list(&["pods", "--state", state], "items")?,
             static_pods: manifests
                 .iter()
                 .map(|(_, manifest)| manifest.pod_name())
@@ -70,6 +80,11 @@ pub(super) fn kill_containers(sandbox: &str) -> anyhow::Result<()> {
         run("crictl", &["stop", "--timeout", "0", container])?;
     }
     Ok(())
+}
+
+/// Removes a stopped `sandbox` with its containers. `crictl` refuses to remove one that is running.
+pub(super) fn remove(sandbox: &str) -> anyhow::Result<()> {
+    run("crictl", &["rmp", sandbox]).map(drop)
 }
 
 /// Whether the newest container of `sandbox` has exited, or has failed to start.
