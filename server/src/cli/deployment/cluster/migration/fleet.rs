@@ -45,6 +45,8 @@ pub(crate) struct Site {
     pub is_voter: bool,
     /// The first failure of ssh is final, because another run may have taken the machine's lock since.
     agent: Result<Agent, String>,
+    /// Whether the SSH login or sudo failed, as opposed to a later step on the host.
+    has_login_failed: bool,
     pub state: Result<State, String>,
     /// The first process of the server in charge that was seen since its start.
     process: Option<String>,
@@ -78,6 +80,7 @@ impl Drop for Site {
 
 impl Site {
     fn new(address: String, agent: anyhow::Result<Agent>) -> Self {
+        let has_login_failed = agent.as_ref().is_err_and(anyhow::Error::is::<ssh::LoginFailed>);
         let agent = agent.map_err(|cause| format!("{cause:#}"));
         Self {
             name: address.clone(),
@@ -85,6 +88,7 @@ impl Site {
             is_voter: true,
             state: Err(agent.as_ref().err().cloned().unwrap_or_default()),
             agent,
+            has_login_failed,
             process: None,
             has_exited: false,
             changed_at: Instant::now(),
@@ -262,11 +266,14 @@ fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
         Some(roster) => Ok(roster.clone()),
         None => {
             let causes: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
-            let advice = match sites.iter().any(|site| site.state.is_ok()) {
-                true => {
-                    " If the members serve, give root's credentials with --cacert, --cert and --key, or --user. If Kelson hangs, stop it on all machines first."
-                }
-                false => " If ssh must log in as another user, pass --ssh-user.",
+            let advice = if sites.iter().any(|site| site.state.is_ok()) {
+                " If the members are healthy, pass the root user's credentials with --cacert, --cert and \
+                 --key, or --user. If Kelson hangs, stop it on all hosts first."
+            } else if sites.iter().all(|site| site.has_login_failed) {
+                " If SSH must log in as another user, pass --ssh-user."
+            } else {
+                // All hosts share one SSH user, so a single successful login shows that the user is right.
+                ""
             };
             bail!("{}.{advice} Nothing was changed", causes.join(". "))
         }
@@ -276,7 +283,8 @@ fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
 /// Treats the machines as lost on which a playbook has installed etcd after the move. Their new cluster can
 /// have the ids of the adopted one, so a majority of them would pass for a finished way back.
 fn exclude_rebuilt_machines(sites: &mut [Site]) {
-    const CAUSE: &str = "its etcd has taken no part in the move, and lacks the cluster's data; see docs/migration.md#a-machine-is-rebuilt";
+    const CAUSE: &str = "its etcd was not part of the migration, and does not have the cluster's data; see \
+         docs/migration.md#a-machine-is-rebuilt";
     if !sites.iter().any(Site::is_on_kelson) {
         return;
     }
@@ -324,7 +332,7 @@ impl Fleet {
                     Site::new(
                         host.clone(),
                         Err(anyhow!(
-                            "none of the machines has this member. Name its address, or remove the member"
+                            "none of the hosts has this member. Pass its address, or remove the member"
                         )),
                     )
                 },
@@ -457,5 +465,28 @@ impl Fleet {
             .enumerate()
             .filter(|(index, _)| machines.contains(index));
         concurrently(sites, |(_, site)| work(site))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the message for hosts that have each failed with one of `causes`.
+    fn refusal<const N: usize>(causes: [anyhow::Error; N]) -> String {
+        let mut sites = causes.map(|cause| Site::new("10.0.0.1".to_owned(), Err(cause)));
+        newest_roster(&mut sites).err().unwrap().to_string()
+    }
+
+    #[test]
+    fn another_ssh_user_is_suggested_only_if_every_login_failed() {
+        let denied = || anyhow::Error::new(ssh::LoginFailed("Permission denied".to_owned()));
+        let no_etcd = || anyhow!("it does not run etcd");
+        assert!(refusal([denied(), denied()]).contains("--ssh-user"));
+        assert_eq!(
+            refusal([no_etcd()]),
+            "10.0.0.1: it does not run etcd. Nothing was changed"
+        );
+        assert!(!refusal([denied(), no_etcd()]).contains("--ssh-user"));
     }
 }

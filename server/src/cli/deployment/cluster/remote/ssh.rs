@@ -29,6 +29,11 @@ const TIMEOUTS: [&str; 3] = [
 /// Time limit of a non-interactive login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// `ssh` was started, but it could not log in to the host, or `sudo` did not run the script there.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct LoginFailed(pub String);
+
 /// An open login.
 pub(super) struct Connection {
     target: Target,
@@ -93,11 +98,7 @@ impl Connection {
         } else {
             LOGIN_TIMEOUT
         };
-        // The master session only keeps the connection open. Its epilogue discards the heartbeats until the
-        // input ends.
-        let script = "";
-        let epilogue = "exec cat > /dev/null";
-        let master = Session::start(target.command(&options), script, epilogue)?.hold(login_timeout)?;
+        let master = log_in(target.command(&options), login_timeout)?;
         Ok(Self {
             target,
             tunnels,
@@ -108,7 +109,7 @@ impl Connection {
     /// Starts `script`, as [`Session::start`] does.
     pub(super) fn start(&mut self, script: &str, epilogue: &str) -> anyhow::Result<Session> {
         if !self.master.is_alive() {
-            bail!("the ssh connection has ended");
+            bail!("the SSH connection has ended");
         }
         let options = ["ControlMaster=no", "BatchMode=yes", "ClearAllForwardings=yes"].map(str::to_owned);
         Session::start(self.target.command(&options), script, epilogue)
@@ -135,5 +136,48 @@ impl Target {
             &format!("{sudo}{REMOTE_COMMAND}"),
         ]);
         ssh
+    }
+}
+
+/// Runs the command `ssh`, and returns the master session once the host has run an empty script as root.
+///
+/// # Errors
+///
+/// [`LoginFailed`] if the script did not run within `timeout`. Any other error is a problem of the
+/// workstation, such as a missing `ssh` program.
+fn log_in(ssh: Command, timeout: Duration) -> anyhow::Result<Session> {
+    // The master session only keeps the connection open. Its epilogue discards the heartbeats until the input
+    // ends.
+    let script = "";
+    let epilogue = "exec cat > /dev/null";
+    let mut master = Session::start(ssh, script, epilogue)?;
+    master
+        .await_end(timeout)
+        .map_err(|cause| LoginFailed(format!("{cause:#}")))?;
+    master.keep_alive()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Logs in through the local shell command `login`, which stands in for ssh.
+    fn log_in_with(login: &str) -> anyhow::Result<Session> {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", login]);
+        log_in(shell, LOGIN_TIMEOUT)
+    }
+
+    #[test]
+    fn only_a_failure_of_ssh_or_sudo_is_a_failed_login() {
+        assert!(log_in_with(REMOTE_COMMAND).is_ok());
+        for (cause, status) in [("Permission denied", 255), ("sudo: a password is required", 1)] {
+            let result = log_in_with(&format!("echo '{cause}' >&2; exit {status}"));
+            let error = result.err().unwrap();
+            assert!(error.is::<LoginFailed>());
+            assert_eq!(format!("{error:#}"), cause);
+        }
+        let without_ssh = log_in(Command::new("/nonexistent/ssh"), LOGIN_TIMEOUT);
+        assert!(!without_ssh.err().unwrap().is::<LoginFailed>());
     }
 }
