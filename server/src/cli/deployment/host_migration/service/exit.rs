@@ -127,8 +127,15 @@ impl Service {
         let kelson_settings = ServerInvocation::of_environment_file();
         let mut differences = Findings::default();
         if is_known("data-dir") && !self.is_etcd_dir(&etcd_settings.data_dir()) {
+            // The rollback moves the data to the path in `ORIGIN_FILE`. Behind a wrapper, the path in the
+            // unit may not be the one that etcd uses, so editing the file could take the data away from etcd.
+            let alternative = match unit_settings.is_complete {
+                true => format!(" If you changed that path on purpose, write it into {ORIGIN_FILE} instead."),
+                false => String::new(),
+            };
             differences.problem(format!(
-                "etcd would look for its data in {}, but that belongs in {}. Correct etcd's settings, or else {ORIGIN_FILE}.",
+                "etcd would look for its data in {}, but the data belongs in {}. Correct etcd's \
+                 settings.{alternative}",
                 etcd_settings.data_dir().display(),
                 self.etcd_dir.display()
             ));
@@ -137,7 +144,7 @@ impl Service {
             && etcd_settings.separate_wal_dir().as_deref().map(paths::resolve) != self.wal_dir
         {
             differences.problem(
-                "etcd's settings have another WAL directory than Kelson's. Correct etcd's settings.",
+                "etcd's settings name a different WAL directory than Kelson's. Correct etcd's settings.",
             );
         }
         for setting in ["initial-advertise-peer-urls", "listen-peer-urls"] {
@@ -152,7 +159,7 @@ impl Service {
             };
             if is_known(setting) && comparable_urls(etcd_settings) != comparable_urls(&kelson_settings) {
                 differences.problem(format!(
-                    "etcd's --{setting} are not this member's. Give etcd the value {}.",
+                    "etcd's --{setting} do not match this member's. Set them to {}.",
                     kelson_settings.setting(setting).unwrap_or_default()
                 ));
             }
@@ -190,8 +197,8 @@ impl Service {
                 .chain(["any settings that the wrapper adds".to_owned()])
                 .collect();
             return findings.warnings.push(format!(
-                "Not checked, because {name}.service starts etcd through a wrapper: {}. If etcd does not serve the converted data \
-                 or accepts no write, Kelson starts again.",
+                "Not checked, because {name}.service starts etcd through a wrapper: {}. If etcd does not \
+                 serve the converted data or rejects writes, Kelson starts again.",
                 unchecked.join(", ")
             ));
         }
