@@ -35,7 +35,7 @@ def test_restarts_and_reboots_fail_no_request(lab):
     site.put("first")
     pids, former_boots = site.pids(), boot_ids(site)
     with site.writing(m1, m2, m3):
-        expect("leaves what differs from the directory: ETCD_LOG_LEVEL", site.run("kelson cluster restart . --yes"))
+        expect("does not deploy these differences from the cluster directory: ETCD_LOG_LEVEL", site.run("kelson cluster restart . --yes"))
         assert all(old != new for old, new in zip(pids, site.pids(), strict=True)) and boot_ids(site) == former_boots
         site.run("kelson cluster restart . --reboot --yes")
     assert not boot_ids(site) & former_boots
@@ -44,7 +44,7 @@ def test_restarts_and_reboots_fail_no_request(lab):
     site.run(f"tar c -C ~ prod | ssh {m2.address} tar x")
     before = site.state(), boot_ids(site)
     status, output = m2.attempt("kelson cluster restart prod --reboot --yes")
-    assert status and "runs on the machine of m2" in output, output
+    assert status and "runs on the host of m2" in output, output
     assert (site.state(), boot_ids(site)) == before
     m3.power_off()
     site.refuses("kelson cluster restart . m1 --yes", "quorum")
@@ -95,7 +95,7 @@ def test_no_copy_of_the_directory_is_left(lab):
     site.put("first")
     site.workstation.run("cd ~; mkdir application; cp prod/root.* prod/client-ca.crt application; rm -r prod")
     output = site.workstation.run("kelson cluster pull prod 10.0.0.2 --ssh-user ubuntu --yes; cd prod")
-    expect("lacks peer-ca.key and client-ca.key", output)
+    expect("is missing peer-ca.key and client-ca.key", output)
     with site.writing(*site.hosts, files="application"):
         site.run("kelson cluster rotate-ca . --yes")
     expect("The CAs are replaced", site.run("kelson cluster rotate-ca . --yes --force"))
@@ -231,7 +231,7 @@ def test_a_removed_member_that_adds_itself_returns(lab):
     drop_ins = [host.root / "etc/systemd/system/kelson.service.d/removed.conf" for host in site.hosts]
     before = [file.read_text() for file in drop_ins]
     settings = ("SELF_ADD_INSTANCE=", "SELF_ADD_REJOIN_DELAY=0s", "LOG_OUTPUTS=/proc/none/log")
-    site.fails("kelson cluster apply . --yes" + "".join(f" --set ETCD_{setting}" for setting in settings), "are back on")
+    site.fails("kelson cluster apply . --yes" + "".join(f" --set ETCD_{setting}" for setting in settings), "were rolled back on")
     assert [file.read_text() for file in drop_ins] == before
     for host in m2, m3:
         await_return(host, remove_member(site, host))

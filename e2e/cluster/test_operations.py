@@ -58,7 +58,7 @@ def test_settings_change_without_a_failed_request(lab):
     assert {report["database"]["quota_bytes"] for report in site.check(m1, m2, m3)} == {3 << 30}
     site.refuses("kelson cluster apply . --yes --set ETCD_CERT_FILE=/etc/kelson/missing.crt", "missing.crt")
     # Only the member can tell that this file is no certificate.
-    output = site.fails("kelson cluster apply . --yes --set ETCD_CERT_FILE=/etc/hosts", "former settings")
+    output = site.fails("kelson cluster apply . --yes --set ETCD_CERT_FILE=/etc/hosts", "settings and the binary were rolled back")
     assert "/etc/hosts" in output.splitlines()[-1] and output.count("==> Restart") == 1
     assert not site.run("grep -r -F /etc/hosts . || true")
     pids = site.pids()
@@ -134,16 +134,16 @@ def test_the_cas_are_replaced_without_a_failed_request(lab):
     site.refuses("kelson cluster rotate-ca .", "Pass --yes")
     with ExitStack() as old_application:
         old_application.enter_context(site.writing(m1, m2, m3, files="old"))
-        site.interrupt(rotate, "==> Deliver to m2")
+        site.interrupt(rotate, "==> Deploy to m2")
         site.refuses("kelson certs renew .", "being replaced")
-        site.interrupt(rotate, "==> Deliver to m1: peer.crt")
+        site.interrupt(rotate, "==> Deploy to m1: peer.crt")
         expect("Step 2 of 4", site.run("kelson certs list ."))
         expect("app.crt  app.key  client-ca.crt", site.run(rotate))
         output = site.fails(rotate, 'client "app" at 10.0.0.100 uses the old CA')
         expect('client "root"', output)
     with site.writing(m1, m2, m3):
         assert 'client "root"' not in site.fails(rotate, "add --force")
-        site.interrupt(f"{rotate} --force", "==> Deliver to m2: server.crt")
+        site.interrupt(f"{rotate} --force", "==> Deploy to m2: server.crt")
         site.interrupt(rotate, "==> Restart")
         expect("The CAs are replaced", site.run(rotate))
     site.put("afterwards")
@@ -196,13 +196,13 @@ def test_a_rotation_waits_for_a_machine_that_is_down(lab):
     site.refuses(rotate, "needs every member")
     m3.boot()
     site.run("kelson cluster apply . --yes")
-    for line, step in (("Deliver to m1", "Step 1"), ("Deliver to m1: peer.crt", "Step 2"), ("", "After step 2"), ("Deliver to m1: server", "Step 3")):
+    for line, step in (("Deploy to m1", "Step 1"), ("Deploy to m1: peer.crt", "Step 2"), ("", "After step 2"), ("Deploy to m1: server", "Step 3")):
         if line:
             site.interrupt(rotate, f"==> {line}")
         else:
             site.run(rotate)
         m3.power_off()
-        site.fails(f"{rotate} --force", "m3 cannot be asked")
+        site.fails(f"{rotate} --force", "m3 is unreachable over SSH")
         expect(step, site.run("kelson certs list ."))
         if line:
             m3.boot()
@@ -281,7 +281,7 @@ def test_a_restore_on_new_machines(lab):
         site.run(f"kelson certs member . {host.name}={host.address}")
     site.run(restore)
     # The first removal still reports the other host as missing.
-    site.fails("kelson cluster remove . m1 --yes", "m2 cannot be asked")
+    site.fails("kelson cluster remove . m1 --yes", "m2 is unreachable over SSH")
     site.run("kelson cluster remove . m2 --yes")
     site.put("later")
     site.check(*new)
@@ -314,7 +314,7 @@ def test_an_upgrade_from_the_last_release(lab):
     site.put("old")
     assert "Restart" not in site.run("kelson cluster apply . --yes")
     expect("kelson cluster", site.run("cat push"))
-    site.fails("kelson cluster upgrade . --yes --binary /bin/true", "is not a Kelson")
+    site.fails("kelson cluster upgrade . --yes --binary /bin/true", "is not a build of Kelson")
     with site.writing(*site.hosts):
         site.interrupt("kelson cluster upgrade . --yes", "==> Restart")
         expect("That is an upgrade", site.run("kelson cluster upgrade . --yes"))
@@ -331,7 +331,7 @@ def test_five_members_with_a_witness_and_a_replica(lab):
     site.run("kelson cluster add . m5=10.0.0.5 --witness --yes; kelson cluster add . m6=10.0.0.6 --replica --yes")
     site.put("first")
     m4.power_off()
-    site.fails("kelson cluster apply . --yes --set ETCD_QUOTA_BACKEND_BYTES=3GiB", "m4 cannot be asked")
+    site.fails("kelson cluster apply . --yes --set ETCD_QUOTA_BACKEND_BYTES=3GiB", "m4 is unreachable over SSH")
     m4.boot()
     site.run("kelson cluster apply . --yes; kelson snapshot save ~/backup.db; kelson cluster restore . ~/backup.db --yes")
     assert {report["database"]["quota_bytes"] for report in site.check(*site.hosts)} == {3 << 30}
@@ -347,7 +347,7 @@ def test_two_runs_at_once(lab):
     site = Site(lab, 3, 3)
     site.run("kelson cluster apply . --yes; cp -R . ../copy")
     site.run(": > ~/log; ./push --restart > ~/log 2>&1 & until grep -q '==> Restart' ~/log; do sleep 0.1; done; kill -STOP $!")
-    site.fails("../copy/push --restart", "another 'kelson cluster' is changing it")
+    site.fails("../copy/push --restart", "another 'kelson cluster' command is changing this host")
     site.run("kill -KILL $!; wait $! || true")
     eventually("the locks", lambda: site.workstation.attempt("../copy/push --restart")[0] == 0)
     site.check(*site.hosts)

@@ -66,7 +66,7 @@ def cluster_whose_m3_missed_a_revocation(lab) -> Site:
     site.run("kelson snapshot save ~/backup.db")
     assert accepts(site, site.hosts[2], "app")
     site.hosts[2].power_off()
-    site.fails("kelson certs revoke . app; ./push", "m3 cannot be asked")
+    site.fails("kelson certs revoke . app; ./push", "m3 is unreachable over SSH")
     boot_without_member(site.hosts[2])
     return site
 

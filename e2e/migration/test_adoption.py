@@ -45,7 +45,7 @@ def test_a_playbooks_cluster_moves_and_returns(lab):
     with layout.application():
         output += layout.run(f"{move} --yes")
         layout.serves("kelson")
-        expect("runs Kelson already", layout.run(f"{move} --yes"))
+        expect("already runs Kelson", layout.run(f"{move} --yes"))
         expect("nothing to change", layout.run("kelson cluster apply prod"))
         member_key = (layout.pki / "m1.key").read_bytes()
         assert not any(member_key in path.read_bytes() for path in layout.directory.rglob("*") if path.is_file())
@@ -57,8 +57,8 @@ def test_a_playbooks_cluster_moves_and_returns(lab):
         output += layout.run(f"{go_back} --yes")
         layout.serves("etcd")
     expect_shown("migration.md", output)
-    expect("runs etcd already", layout.run(LEAVE))
-    layout.fails("kelson cluster apply prod --yes", "etcd is in charge of 10.0.0.1")
+    expect("already runs etcd", layout.run(LEAVE))
+    layout.fails("kelson cluster apply prod --yes", "10.0.0.1 is set up to run etcd")
     first.run("systemctl stop etcd; systemctl start kelson; systemctl start etcd")
     layout.serves("etcd")
 
@@ -82,7 +82,7 @@ def test_an_adopted_cluster_is_managed_and_returns_later(lab):
     layout.serves("kelson")
 
     m3.power_off()
-    layout.fails(LEAVE, "first remove or replace a member whose machine is lost")
+    layout.fails(LEAVE, "first remove or replace a member whose host is lost")
     layout.members = [m1, m2, spare]
     layout.names[spare] = m3.name
     layout.settings(spare)
@@ -119,7 +119,7 @@ def test_machines_that_the_playbook_has_rebuilt_join_again(lab):
     for host in (m3, m2):
         host.reinstall()
         layout.install(host)
-        layout.fails(LEAVE, "m3: its etcd has taken no part in the move")
+        layout.fails(LEAVE, "m3: its etcd was not part of the migration")
     for host in (m2, m3):
         host.run("systemctl start --no-block etcd")
     layout.await_members(m2, m3)
@@ -129,7 +129,7 @@ def test_machines_that_the_playbook_has_rebuilt_join_again(lab):
     eventually("m1's start", lambda: m1.member_pid() != 0)
     pid = m1.member_pid()
     for command in (LEAVE, layout.adopt):
-        layout.fails(command, "m3: its etcd has taken no part in the move")
+        layout.fails(command, "m3: its etcd was not part of the migration")
     layout.fails("kelson cluster recover prod --yes", "a-machine-is-rebuilt")
     assert m1.member_pid() == pid
     for host in (m2, m3):
@@ -181,7 +181,7 @@ def test_every_problem_is_listed_before_any_change(lab):
     m2.run("systemctl start patroni")
     with changing_nothing(layout):
         output = layout.fails(f"kelson cluster adopt prod {' '.join(host.address for host in (m1, m2, wrapped, bare))} --yes", "Nothing was changed")
-    for text in ("m1: both /var/lib/etcd/default and", "m2: patroni.service depends on", "m3: none of the machines", "in a container", "it runs no etcd"):
+    for text in ("m1: both /var/lib/etcd/default and", "m2: patroni.service depends on", "m3: none of the hosts", "in a container", "it does not run etcd"):
         expect(text, output)
     m1.run("rm -r /var/lib/kelson")
     add_dependent(m2, "patroni", "Wants=etcd.service")
@@ -203,7 +203,7 @@ def test_a_server_that_does_not_start_leaves_the_other_in_charge(lab):
     m1, m2, m3 = layout.members
     with layout.application():
         break_unit(m2, "kelson")
-        output = layout.fails(layout.adopt, "Kelson has not taken over, because the member of m2 has exited")
+        output = layout.fails(layout.adopt, "the switch to Kelson failed, because the member of m2 has exited")
         expect("The last log line of m2 is: out of order", output)
         layout.serves("etcd")
         remove_unit(m2, "kelson.service.d/zz.conf")
@@ -212,7 +212,7 @@ def test_a_server_that_does_not_start_leaves_the_other_in_charge(lab):
 
         for host in (m1, m3):
             break_unit(host, "etcd", "Restart=always\n")
-        layout.fails(LEAVE, "etcd has not taken over")
+        layout.fails(LEAVE, "the switch to etcd failed")
         layout.serves("kelson")
         for host in (m1, m3):
             remove_unit(host, "etcd.service.d/zz.conf")
@@ -231,7 +231,7 @@ def test_the_way_back_spares_a_cluster_that_serves_and_rescues_one_that_does_not
     urls = "--listen-peer-urls http://127.0.0.1:7001 --listen-client-urls http://127.0.0.1:4001 --advertise-client-urls http://127.0.0.1:4001"
     write_unit(m1, "events.service", f"[Service]\nType=notify\nExecStart=/usr/local/bin/etcd --data-dir /srv/events {urls}\n")
     m1.run("systemctl start events")
-    layout.fails(f"kelson cluster adopt events {m1.address} --unit events --yes", "events.service cannot move too. Nothing was changed")
+    layout.fails(f"kelson cluster adopt events {m1.address} --unit events --yes", "events.service cannot be migrated too. Nothing was changed")
     expect("name its unit with --unit", layout.run(f"kelson cluster adopt events {m1.address} --yes"))
     m1.run("systemctl stop events; cp /etc/etcd.env /etc/etcd.unforced; echo ETCD_FORCE_NEW_CLUSTER=true >> /etc/etcd.env")
     m3.run(f"systemctl stop kelson; rm {layout.data_dir}/member/wal/*.wal")
@@ -254,7 +254,7 @@ def test_the_way_back_spares_a_cluster_that_serves_and_rescues_one_that_does_not
     layout.run(f"kelson member remove m3; until kelson member add m3 --peer-urls {layout.url(m3, 2380)}; do sleep 1; done")
     m3.run("sed -i s/STATE=new/STATE=existing/ /etc/etcd.env; rm /etc/systemd/system/etcd.service.d/kelson.conf; systemctl start etcd")
     layout.serves("etcd")
-    expect("loses its former ETCD_COMPACT_NEAR_QUOTA", layout.run(layout.adopt))
+    expect("loses its previous ETCD_COMPACT_NEAR_QUOTA", layout.run(layout.adopt))
     layout.serves("kelson")
 
 
@@ -288,7 +288,7 @@ def test_interrupted_commands_are_continued(lab):
             layout.serves("kelson")
             layout.run(LEAVE)
         layout.run(layout.adopt)
-        for step in ("==> Stop", "==> Read", "==> Give", "==> Start etcd"):
+        for step in ("==> Stop", "==> Read", "==> Convert", "==> Start etcd"):
             for command, program in ((layout.adopt, "kelson"), (LEAVE, "etcd")):
                 layout.interrupt(LEAVE, step)
                 layout.reboot()
@@ -306,7 +306,7 @@ def test_a_machine_that_fails_during_the_move_leaves_etcd_in_charge(lab):
         layout.run(f"{layout.adopt} > log 2>&1 & until grep -q 'Waiting for' log; do sleep 0.1; done")
         m3.power_off()
         output = layout.run("wait $! || true; cat log  # kelson cluster")
-        expect("etcd serves on m1, m2.", output)
+        expect("etcd is healthy on m1, m2.", output)
         layout.serves("etcd", m1, m2)
         (m3.root / "etc/systemd/system/kelson.service.d/zz.conf").unlink()
         m3.boot()

@@ -72,7 +72,7 @@ class Migration:
     def switch(self, writer, command, image, *, rolls_back=False):
         """Runs `command`, which must end on `image`, and notes its outage."""
         since = time.monotonic()
-        output = self.fails(command, "has not taken over") if rolls_back else self.run(command)
+        output = self.fails(command, "the switch to ") if rolls_back else self.run(command)
         self.serves(writer, image)
         self.note_outage(writer.longest_gap(since), announced_seconds(output, rolls_back))
         return output
@@ -145,7 +145,7 @@ def test_kubeadms_static_pods_move_and_return(lab, size):
         migration.fails("kelson cluster apply prod --yes", "kubeadm manages the member")
         migration.edit_store(first, with_flag("--compact-near-quota=true"))
         migration.serves(writer, KELSON_IMAGE)
-        expect("loses --compact-near-quota", migration.switch(writer, LEAVE, ETCD_IMAGE))
+        expect("removes --compact-near-quota", migration.switch(writer, LEAVE, ETCD_IMAGE))
     migration.check_round_trip()
 
 
@@ -165,7 +165,7 @@ def test_a_broken_image_is_rolled_back_within_the_announced_outage(lab, size):
 @SIZES
 @pytest.mark.parametrize(
     ("step_of_adopt", "step_of_leave"),
-    [("==> Install", "==> Stop"), ("==> Check", "==> Read"), ("==> Stop etcd", "==> Give"), ("Waiting for", "==> Start etcd"), ("==> Compare", "Waiting for")],
+    [("==> Install", "==> Stop"), ("==> Check", "==> Read"), ("==> Stop etcd", "==> Convert"), ("Waiting for", "==> Start etcd"), ("==> Compare", "Waiting for")],
 )
 def test_an_interrupted_command_is_continued(lab, size, step_of_adopt, step_of_leave):
     """The outage is measured from the second run, because the cluster can stay down until then."""
@@ -176,7 +176,7 @@ def test_an_interrupted_command_is_continued(lab, size, step_of_adopt, step_of_l
             migration.interrupt(command, step)
             since = time.monotonic()
             # If the interrupted run has switched only some nodes, this one first rolls those back.
-            rolls_back = "==> Go back" in migration.run(command)
+            rolls_back = "==> Roll back" in migration.run(command)
             migration.serves(writer, image)
             migration.note_outage(writer.longest_gap(since), announced_seconds(plan, rolls_back))
     migration.check_round_trip()
@@ -191,7 +191,7 @@ def test_every_exit_restores_kube_apiserver_or_says_how(lab):
         # This is what a power cut between the two manifests leaves.
         node.run(f"mv {API_SERVER} {PARKED_API_SERVER}")
         expect(advice, migration.run(f"{migration.adopt} --dry-run"))
-        expect("runs Kelson already", migration.run(migration.adopt))
+        expect("already runs Kelson", migration.run(migration.adopt))
         migration.serves(writer, KELSON_IMAGE)
 
         output = migration.interrupt(LEAVE, "==> Read", signal.SIGINT)

@@ -64,7 +64,7 @@ def test_mistakes_are_refused_while_etcd_serves(member):
     assert "to the log" not in member.attempt(f"kelson-move {MOVE} --wal-dir ''")[1]
     member.changes_nothing(f"{MOVE} --unit other", "other.service is not installed")
     for cause, text, remedy in [
-        ("mkdir -p /var/lib/kelson/member", "hold a member", "rmdir /var/lib/kelson/member"),
+        ("mkdir -p /var/lib/kelson/member", "have member data", "rmdir /var/lib/kelson/member"),
         ("mount --bind /var/lib/kelson /var/lib/kelson", "another mount", "umount /var/lib/kelson; rmdir /var/lib/kelson"),
         ("chmod 600 /run/etcd.log", "cannot write to the log", "chmod 666 /run/etcd.log"),
         (f"ln -s /var/lib/wal '{DATA}/member/wal'", "is a link", f"rm '{DATA}/member/wal'"),
@@ -219,7 +219,7 @@ def test_the_way_back_uses_the_keys_of_the_member(moved):
     settings.write_text(plain + "ETCD_ENCRYPTION_KEY_FILE=/etc/kelson/data.keys\n")
     moved.run("systemctl restart kelson")
     moved.serves("kelson")
-    moved.changes_nothing(f"{BACK} -- --encryption-key-file /etc/kelson/other.keys", "lacks a key")
+    moved.changes_nothing(f"{BACK} -- --encryption-key-file /etc/kelson/other.keys", "is missing a key")
     moved.changes_nothing(f"{BACK} --check -- --encryption-key-file /etc/kelson/data.keys", PASSED, 0)
     settings.write_text(plain)
     moved.changes_nothing(BACK, "runs with encryption keys")

@@ -81,7 +81,9 @@ def test_leave_is_not_refused_for_settings_that_etcd_does_not_use(lab):
     assert "Not checked" not in layout.run(f"{LEAVE} --dry-run")
     write_unit(host, "etcd.service.d/other.conf", "")
     host.run(f"echo ETCD_DATA_DIR=/var/lib/etcd/overridden >> {SETTINGS}")
-    expect("Unless the wrapper of etcd.service overrides", layout.run(LEAVE))
+    output = layout.run(LEAVE)
+    expect("Unless the wrapper of etcd.service overrides", output)
+    assert "etcd-data-dir" not in output
     layout.serves("etcd")
 
 
@@ -94,11 +96,11 @@ def test_leave_returns_to_kelson_from_an_empty_or_a_full_etcd(lab, members):
     expect("Not checked, because etcd.service starts etcd through a wrapper", layout.run(f"{LEAVE} --dry-run"))
     for setting, cause in [
         # An empty etcd exits if it finds that its peers already know it.
-        ("ETCD_DATA_DIR=/var/lib/etcd/other", "etcd has started on /var/lib/etcd/other" if members == 1 else "m1"),
-        (f"ETCD_QUOTA_BACKEND_BYTES={QUOTA_BYTES}", "accepts no write"),
+        ("ETCD_DATA_DIR=/var/lib/etcd/other", "etcd started on /var/lib/etcd/other" if members == 1 else "m1"),
+        (f"ETCD_QUOTA_BACKEND_BYTES={QUOTA_BYTES}", "rejects writes ("),
     ]:
         host.write("/etc/etcd/hidden", f"{setting}\n")
-        expect(cause, layout.fails(LEAVE, "etcd has not taken over").splitlines()[-1])
+        expect(cause, layout.fails(LEAVE, "the switch to etcd failed").splitlines()[-1])
         layout.serves("kelson")
     host.write("/etc/etcd/hidden", "")
     layout.run(LEAVE)
@@ -120,7 +122,7 @@ def test_the_run_after_an_interruption_rejects_an_empty_etcd(lab):
     host.run("systemctl restart etcd")
     layout.fails(LEAVE, "etcd runs on /var/lib/etcd/other and has keys there")
     host.run("systemctl stop etcd; rm -r /var/lib/etcd/other; systemctl start etcd")
-    layout.fails(LEAVE, "etcd has started on /var/lib/etcd/other")
+    layout.fails(LEAVE, "etcd started on /var/lib/etcd/other")
     layout.serves("kelson")
 
 
@@ -177,9 +179,9 @@ def test_a_cluster_with_a_learner_and_a_password_migrates(lab):
     layout.run("kelson user add root:secret; kelson user grant-role root root; kelson auth enable")
     layout.export(ETCDCTL_USER="root:secret")
     output = layout.run(layout.adopt)
-    expect("Kelson serves on m1, m2.", output)
+    expect("Kelson is healthy on m1, m2.", output)
     assert "Patroni" not in output, "the reference etcd has Kelson's auth rules"
-    expect("etcd serves on m1, m2.", layout.run(LEAVE))
+    expect("etcd is healthy on m1, m2.", layout.run(LEAVE))
     layout.serves("etcd", voter)
 
 

@@ -50,7 +50,7 @@ member add m4 --peer-urls https://10.0.0.4:2380
 member remove 8e9e05c52164694d
 member update m3 --peer-urls https://10.0.0.13:2380
 member promote m4
-shrink --peer-urls https://kelson-3.kelson-peers:2380
+shrink --peer-urls https://kelson-3.kelson-members.kelson.svc.cluster.local:2380
 move-leader m2
 compact latest
 defrag --cluster

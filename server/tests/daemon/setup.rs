@@ -331,12 +331,12 @@ fn a_command_that_fails_changes_nothing() {
             kelson init c --archive-url az://container/path",
             "must be the query of a signed URL",
         ),
-        ("kelson certs revoke c nobody", "knows no certificate"),
-        ("kelson certs revoke c m1", "knows no certificate"),
+        ("kelson certs revoke c nobody", "has no record of a certificate"),
+        ("kelson certs revoke c m1", "has no record of a certificate"),
         ("kelson certs revoke c client-ca", "invalid name"),
         ("ulimit -f 0; kelson certs revoke c root", "cannot write"),
         ("kelson certs revoke own-list root", "does not maintain"),
-        ("kelson certs revoke own-copy root", "the commands themselves use"),
+        ("kelson certs revoke own-copy root", "the 'kelson cluster' commands use"),
         ("kelson certs member c m1=10.0.0.9", "m1 exists"),
         ("kelson certs member c m3=10.0.0.2", "both have the address"),
         ("kelson certs member swapped m3=10.0.0.3", "is not the key of"),
@@ -443,14 +443,14 @@ fn a_mistake_in_the_directory_is_named_before_any_machine_is_contacted() {
         ),
         ("cp m1/kelson.env m2", "ETCD_NAME must be m2"),
         ("echo junk >> m2/data.keys", "m2/data.keys: line 2"),
-        ("cp peer-ca.key m2/backup.pem", "must never reach a machine"),
+        ("cp peer-ca.key m2/backup.pem", "must never be deployed to a host"),
         (
             "echo SSH_USER=-oProxyCommand=id >> cluster.env",
             "invalid SSH_USER",
         ),
         (
             "echo \"MEMBERS='m1=a;id m2=b'\" >> cluster.env",
-            "not an address for ssh",
+            "not a valid SSH address",
         ),
         ("rm -r m2", "lists m2"),
     ] {
@@ -473,7 +473,7 @@ fn a_login_that_only_prints_a_banner_starts_no_cluster() {
     assert!(
         error
             .unwrap_err()
-            .contains("m1 cannot be asked: the login has not run the command")
+            .contains("m1 is unreachable over SSH: the SSH login did not run the command")
     );
     assert!(workstation.files() == before);
 }
@@ -526,4 +526,16 @@ fn a_file_that_cannot_be_read_is_not_taken_for_absent() {
         }
     }
     assert_eq!(unreported, [""; 0]);
+}
+
+#[test]
+fn init_says_how_much_history_the_cluster_keeps() {
+    let workstation = Workstation::after("");
+    let output = workstation.run("kelson init c m1=10.0.0.1");
+    let setting = workstation.run("grep RETENTION c/m1/kelson.env");
+    assert_eq!(setting, "ETCD_AUTO_COMPACTION_RETENTION=1h\n");
+    let help = workstation.run("kelson help init");
+    for text in [&output, &help, include_str!("../../../docs/production.md")] {
+        assert!(text.contains("one hour of key history"), "{text}");
+    }
 }

@@ -82,7 +82,7 @@ fn googles_key_reaches_each_member_and_a_login_none() {
     assert!(
         init(&login().to_string(), "m1=a m2=b")
             .unwrap()
-            .contains("no lasting credentials")
+            .contains("no persistent credentials")
     );
     run(scratch.path(), "! grep -r -e GOOGLE -e refresh_token c").unwrap();
 

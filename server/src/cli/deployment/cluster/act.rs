@@ -27,7 +27,7 @@ use crate::frontend::status_page::report::Report;
 pub(super) enum StepError {
     /// The cluster has not made a change of its members. As in etcd, it refuses those for 5 s after a member
     /// has connected.
-    #[error("the cluster refuses the change: {0:#}; see 'kelson doctor'")]
+    #[error("the cluster rejected the membership change: {0:#}; see 'kelson doctor'")]
     NotYet(anyhow::Error),
     /// The step has failed, and the run does not retry it.
     #[error("{0:#}")]
@@ -131,7 +131,7 @@ impl Cluster {
             )),
             Answer::Waits(wait) => {
                 let (finding, _remedy) = wait.explain();
-                Err(anyhow!("{} does not serve: {finding}", site.member.name))
+                Err(anyhow!("{} is unhealthy: {finding}", site.member.name))
             }
             Answer::Rejected(cause) | Answer::Failed(cause) => {
                 Err(anyhow!("{} does not respond: {cause}", site.member.name))
@@ -360,11 +360,11 @@ impl Cluster {
 
     fn read_log(&mut self, machine: usize, run_state: &mut RunState) -> anyhow::Result<String> {
         let name = self.sites[machine].member.name.clone();
-        let end = self.sites[machine]
-            .on_machine(Remote::log_end)
-            .map_err(|cause| anyhow!("{cause:#}. To do without its data, add --without {name}"))?;
+        let end = self.sites[machine].on_machine(Remote::log_end).map_err(|cause| {
+            anyhow!("{cause:#}. To recover without that member's data, add --without {name}")
+        })?;
         run_state.log_ends.insert(machine, end);
-        Ok(format!("It ends in term {}, at index {}.", end.term, end.index))
+        Ok(format!("The log ends at term {}, index {}.", end.term, end.index))
     }
 
     /// Starts the member of `machine` once with `--force-new-cluster`. Returns lines for the user.
@@ -385,7 +385,7 @@ impl Cluster {
             self.set(std::slice::from_ref(&name), "ETCD_REPLICA", "")?;
             let delivery = self.sites[machine].delivery();
             self.sites[machine].on_machine(|remote, member| remote.deliver(member, &delivery))?;
-            lines.push(format!("{name} was a replica, and is a voter from now on."));
+            lines.push(format!("{name} was a read replica, and is a voter from now on."));
         }
         let member = &self.sites[machine].member;
         let mut overrides = vec![(FORCE, "true".to_owned())];

@@ -52,13 +52,14 @@ pub(super) fn of_directory(directory: &Directory, quoted_path: &str, replaces_ca
     // `rotate-ca` describes its own stage. A stage that cannot be read stops that command with the cause.
     if let (Ok(Some(rotation)), false) = (Rotation::unfinished(directory), replaces_cas) {
         lines.push(format!(
-            "The replacement of the CAs is unfinished. {} Go on with 'kelson cluster rotate-ca {quoted_path}'.",
+            "The replacement of the CAs is unfinished. {} Continue with 'kelson cluster rotate-ca {quoted_path}'.",
             rotation.stage.describe()
         ));
     }
     if let Some(key) = exposed_key(directory) {
         lines.push(format!(
-            "Other users can read the directory's keys, such as {key}. Run 'chmod -R go-rwx {quoted_path}'."
+            "Other users can read the keys in the cluster directory, such as {key}. Run 'chmod -R go-rwx \
+             {quoted_path}'."
         ));
     }
     lines
@@ -107,8 +108,9 @@ fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
         .collect();
     (!differences.is_empty()).then(|| {
         format!(
-            "This command leaves what differs from the directory: {}. 'kelson cluster pull {quoted_path}' takes the machines' side, and \
-             'apply' the directory's.",
+            "This command does not deploy these differences from the cluster directory: {}. To keep the \
+             hosts' version, run 'kelson cluster pull {quoted_path}'. To deploy the directory's version, run \
+             'kelson cluster apply {quoted_path}'.",
             differences.join("; ")
         )
     })
@@ -133,8 +135,9 @@ fn revocations_beyond_scope(sites: &[&Site], quoted_path: &str) -> Option<String
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "Every command deploys the directory's revocations, which are missing on {}. A revoked client keeps its open \
-             connections until the member restarts, for example by 'kelson cluster apply {quoted_path}'.",
+            "Every command deploys the cluster directory's revocations, which are missing on {}. A revoked \
+             client keeps its open connections until the member restarts, for example during 'kelson cluster \
+             apply {quoted_path}'.",
             names.join(", ")
         )
     })
@@ -147,7 +150,7 @@ fn after_forced_start(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
         let items = site.items_after_recreation();
         (is_forcing && !items.is_empty()).then(|| {
             format!(
-                "Unless {} is the survivor, it also gets these from the directory: {}.",
+                "Unless {} is the survivor, it also gets these from the cluster directory: {}.",
                 site.member.name,
                 items.join(", ")
             )
@@ -205,11 +208,11 @@ fn clients_after_restart(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
     if lines.len() > CLIENTS_MAX {
         let further = lines.len() - CLIENTS_MAX;
         lines.truncate(CLIENTS_MAX);
-        lines.push(format!("Further clients that will be locked out: {further}."));
+        lines.push(format!("Additional clients that will be locked out: {further}."));
     }
     let verdict = lines
         .is_empty()
-        .then(|| "No client that the members know will be locked out.".to_owned());
+        .then(|| "No known client will be locked out.".to_owned());
     let last_line: Vec<_> = verdict.into_iter().chain(limit_of_knowledge(&reports)).collect();
     lines.extend((!last_line.is_empty()).then(|| last_line.join(" ")));
     lines
@@ -273,7 +276,7 @@ pub(super) fn limit_of_knowledge(reports: &[&Report]) -> Option<String> {
         seconds => format!("{seconds} s"),
     };
     Some(format!(
-        "{} has run for only {uptime}, and knows no client that has not connected since.",
+        "{} started {uptime} ago, so this check omits clients that last connected before that.",
         youngest.name
     ))
 }

@@ -45,7 +45,8 @@ pub(super) fn text(world: &World, forecast: &Forecast) -> Vec<String> {
     lines.extend(numbered(&steps));
     if forecast.pauses {
         lines.push(
-            "The cluster will pause during a restart, because one or two voters cannot spare a member."
+            "The cluster will pause during a restart, because a cluster with one or two voters needs all of \
+             them for a quorum."
                 .to_owned(),
         );
     }
@@ -89,8 +90,8 @@ fn unmounted_volume(world: &World, forecast: &Forecast) -> Option<String> {
         .collect();
     (!names.is_empty() && forecast.steps.iter().any(gives_up_data)).then(|| {
         format!(
-            "The data directory is empty on {}. If that is a volume which is not mounted, mount it and run 'kelson cluster apply {}' \
-             instead.",
+            "The data directory is empty on {}. If the cause is a volume that is not mounted, mount it and \
+             run 'kelson cluster apply {}' instead.",
             names.join(", "),
             world.directory
         )
@@ -109,7 +110,8 @@ fn removal_while_serving(forecast: &Forecast) -> Option<String> {
         };
         let name = &world.machines.iter().find(serves_as_entry)?.name;
         Some(format!(
-            "The quorum needs {name} until it is removed, so its requests in flight will fail. First take its endpoint away from the clients."
+            "The quorum needs {name} until it is removed, so its requests in flight will fail. First remove \
+             its endpoint from the clients' configuration."
         ))
     })
 }
@@ -125,7 +127,8 @@ fn removal_that_needs_a_start(forecast: &Forecast) -> Option<String> {
                 if world.machines[machine].intent == Intent::Leave =>
             {
                 return Some(format!(
-                    "If {started_member} does not start, {} is removed while it serves, and its requests in flight will fail.",
+                    "If {started_member} does not start, {} is removed while it serves clients, and its \
+                     requests in flight will fail.",
                     world.machines[machine].name
                 ));
             }
@@ -170,7 +173,7 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
         .iter()
         .any(|(index, _)| !recipients.contains(index) && !has_binary(*index));
     let consequence = if leaves_mixed_releases {
-        "The cluster will have both releases. To avoid that, pass the members' release with --binary"
+        "The cluster will run a mix of both releases. To avoid that, pass the members' release with --binary"
     } else if version_numbers(version) < version_numbers(newest_version) {
         "That is a DOWNGRADE; first read docs/upgrades.md#going-back"
     } else {
@@ -185,9 +188,9 @@ fn state(machine: &Machine) -> String {
     let host = match &machine.reach {
         Reach::Asked(host) => host,
         Reach::Unreachable(cause) if machine.sighting.is_some() => {
-            return format!("serves, and cannot be asked: {cause}");
+            return format!("healthy, but unreachable over SSH: {cause}");
         }
-        Reach::Unreachable(cause) => return format!("cannot be asked: {cause}"),
+        Reach::Unreachable(cause) => return format!("unreachable over SSH: {cause}"),
         Reach::Foreign(_) => return "belongs to another cluster or member".to_owned(),
     };
     let state = match (&host.condition, &host.view) {
@@ -203,14 +206,14 @@ fn state(machine: &Machine) -> String {
                 None => format!("{role:8}  {}", view.version),
             }
         }
-        (Condition::Idle(cause), _) => format!("does not serve: {cause}"),
+        (Condition::Idle(cause), _) => format!("unhealthy: {cause}"),
         (Condition::Unknown(cause), _) => format!("does not respond: {cause}"),
         _ if host.data == Data::None => "empty".to_owned(),
-        _ if host.was_removed => "stopped, since it has learned of its removal".to_owned(),
+        _ if host.was_removed => "stopped, because it was removed from the cluster".to_owned(),
         _ => "stopped".to_owned(),
     };
     match machine.intent {
-        Intent::Leave => format!("{state}  (leaves)"),
+        Intent::Leave => format!("{state}  (to be removed)"),
         _ if !host.is_enabled && host.data != Data::None => {
             format!("{state}  (its service is disabled, and does not start at boot)")
         }
@@ -232,7 +235,7 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
             None => format!("Upload the binary to {}, and check that it runs.", name(machine)),
         },
         Step::Deliver(machine) => format!(
-            "Deliver to {}: {}.",
+            "Deploy to {}: {}.",
             name(machine),
             host(machine)?.outdated.join(", ")
         ),
@@ -241,10 +244,10 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
             host if host.restart_reasons.is_empty() => format!("Restart {}.", name(machine)),
             host => format!("Restart {}: {}.", name(machine), host.restart_reasons.join(", ")),
         },
-        Step::Reboot(machine) => format!("Stop {}, and reboot its machine.", name(machine)),
+        Step::Reboot(machine) => format!("Stop {}, and reboot its host.", name(machine)),
         Step::Found(ref machines) => {
             format!(
-                "Start a new, empty cluster on {}.",
+                "Bootstrap a new, empty cluster on {}.",
                 machines
                     .iter()
                     .map(|machine| name(*machine))
@@ -253,10 +256,11 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
             )
         }
         Step::RecordFounding => {
-            "Record that the cluster has run, so that empty members never start another.".to_owned()
+            "Record that the cluster is bootstrapped, so that empty members never bootstrap a second one."
+                .to_owned()
         }
         Step::Confirm(_) => return None,
-        Step::RollBack(machine) => format!("Give {} its former settings and binary back.", name(machine)),
+        Step::RollBack(machine) => format!("Roll back the settings and the binary of {}.", name(machine)),
         Step::AddMember(machine) => format!("Add {} to the cluster.", name(machine)),
         Step::RemoveMember(ref entry) => {
             format!(
@@ -266,13 +270,13 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
             )
         }
         Step::UpdateMember(machine) => format!(
-            "Have the cluster list {} at {}.",
+            "Update the peer URL of {} to {}.",
             name(machine),
             world.machines[machine].peer_urls.join(",")
         ),
         Step::Halt(machine) => format!("Stop and disable the service of {}.", name(machine)),
         Step::SetAside(machine) => format!(
-            "Stop the service of {} at {}, and set any data aside as member.old.N.",
+            "Stop the service of {} at {}, and move any data to member.old.N.",
             name(machine),
             world.machines[machine].peer_urls.join(",")
         ),

@@ -39,7 +39,7 @@ pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result
             && is_started(index)
             && !is_down_already
         {
-            bail!("{} could not start: {obstacle}", machine.name);
+            bail!("{} would fail to start: {obstacle}", machine.name);
         }
     }
     Ok(())
@@ -139,7 +139,8 @@ pub(super) fn check_peer_ports(
             // One failed link is enough, because it may be the leader's.
             if !leaving.is_empty() && !failures.is_empty() {
                 bail!(
-                    "the new machine of {} could not join: {}. Open the peer port in the firewalls, and run the command again",
+                    "the new host of {} could not join: {}. Open the peer port in the firewalls, and run the \
+                     command again",
                     world.machines[new].name,
                     failures.join("; ")
                 );
@@ -178,7 +179,8 @@ pub(super) fn check_space(forecast: &Forecast, goal: &Goal, snapshot_bytes: u64)
                 .filter(|free_bytes| *free_bytes < needed_bytes)
             {
                 bail!(
-                    "{} has {} MiB free for its data, and needs {} MiB. Enlarge the volume, or delete copies that were set aside",
+                    "{} has {} MiB free for its data, and needs {} MiB. Enlarge the volume, or delete old \
+                     copies of the data, such as member.old.N",
                     machine.name,
                     free_bytes >> 20,
                     needed_bytes.div_ceil(1 << 20)

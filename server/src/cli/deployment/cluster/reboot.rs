@@ -19,13 +19,13 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// member whose machine does not reboot is started again.
 pub(super) fn carry_out(site: &mut Site, ssh_user: &str) -> anyhow::Result<()> {
     site.note_stop();
-    let _spinner = progress::spinner("waiting for the machine");
+    let _spinner = progress::spinner("waiting for the host");
     if let Err(cause) = site
         .on_machine(Remote::reboot)
         .and_then(|()| log_in_after_boot(site, ssh_user))
     {
         return Err(match site.on_machine(Remote::start_member) {
-            Ok(()) => anyhow!("{cause:#}. Its member is started again"),
+            Ok(()) => anyhow!("{cause:#}. Its member was started again"),
             Err(_) => cause,
         });
     }
@@ -57,10 +57,10 @@ fn log_in_after_boot(site: &mut Site, ssh_user: &str) -> anyhow::Result<()> {
                 return Ok(());
             }
             Ok(_) if began.elapsed() > SHUTDOWN_TIMEOUT => {
-                bail!("the machine of {} has not rebooted", member.name)
+                bail!("the host of {} did not reboot", member.name)
             }
             Err(cause) if began.elapsed() > BOOT_TIMEOUT => {
-                bail!("the machine of {} has not come back: {cause:#}", member.name)
+                bail!("the host of {} did not come back online: {cause:#}", member.name)
             }
             Ok(_) | Err(_) => {}
         }

@@ -106,7 +106,7 @@ impl Run {
             replaces_cas,
         ));
         if directory.has_changes() {
-            let note = "The directory changes too, so copy it to its safe place again afterwards.";
+            let note = "This command also changes the cluster directory, so back it up again afterwards.";
             self.warnings.push(note.to_owned());
         }
         let has_work = self.show_plan()? || directory.has_changes() || self.has_further_stages;
@@ -171,7 +171,7 @@ impl Run {
             .chain(&self.warnings)
             .try_for_each(|line| tell(line))?;
         tell(if forecast.steps.is_empty() && !self.has_further_stages {
-            "There is nothing to change on the machines."
+            "There is nothing to change on the hosts."
         } else {
             ""
         })?;
@@ -224,7 +224,7 @@ impl Run {
             .find(|(site, digests)| site.facts.digests != *digests);
         match changed_site {
             Some((site, _)) => Err(anyhow!(
-                "the files of {} have changed since the plan. Run the command again",
+                "the files of {} changed after the plan was made. Run the command again",
                 site.member.name
             )),
             None => Ok(()),
@@ -293,7 +293,7 @@ impl Run {
         let variables = ending::take_back_settings(&self.cluster, &self.run_state, has_failed)?;
         variables.iter().try_for_each(|variable| {
             tell(&format!(
-                "==> Undo: The directory gets the machines' {variable} back."
+                "==> Undo: Reset {variable} in the cluster directory to the hosts' value."
             ))
         })
     }
@@ -328,9 +328,10 @@ impl Run {
                     pause();
                 }
                 Next::Do(_) if !may_act => {
-                    return Err(
-                        anyhow!("the cluster has changed since the plan. Run the command again").into(),
-                    );
+                    return Err(anyhow!(
+                        "the cluster changed after the plan was made. Run the command again"
+                    )
+                    .into());
                 }
                 Next::Do(step) => self.take_step(&step, &world, is_new, &mut last_decision)?,
             }
@@ -353,7 +354,7 @@ impl Run {
             tell(&format!("==> {description}"))?;
         }
         let step_error =
-            |cause: &str| anyhow!("{cause}. After correcting that, run the command again").into();
+            |cause: &str| anyhow!("{cause}. Correct the cause, and run the command again").into();
         match self.cluster.act(step, world, &mut self.run_state) {
             // Without this limit, a machine that undoes each change would keep the run going forever.
             Ok(_) if last_decision.successes == REPETITIONS_MAX => Err(step_error(&format!(
@@ -384,7 +385,7 @@ impl Run {
         for machine in &world.machines {
             if let (Intent::Leave, Reach::Unreachable(_)) = (machine.intent, &machine.reach) {
                 tell(&format!(
-                    "The former machine of {} was not reached. If it returns, stop its service.",
+                    "The previous host of {} was unreachable. If it comes back online, stop its service.",
                     machine.name
                 ))?;
             }
@@ -450,11 +451,12 @@ pub(super) fn tell(text: &str) -> Result<(), CommandError> {
 /// Fails unless the user agrees.
 pub(super) fn ask() -> Result<(), CommandError> {
     if !io::stdin().is_terminal() {
-        return Err(
-            anyhow!("nothing was changed, because there is no terminal to ask on. Pass --yes").into(),
-        );
+        return Err(anyhow!(
+            "nothing was changed, because there is no terminal to ask for confirmation. Pass --yes"
+        )
+        .into());
     }
-    say("Go on? [y/N] ");
+    say("Continue? [y/N] ");
     let mut answer = String::new();
     io::stdin().lock().take(1024).read_line(&mut answer)?;
     match answer.trim().to_lowercase().as_str() {

@@ -402,7 +402,8 @@ impl World {
             .collect();
         let directory = &self.directory;
         let mut refusal = format!(
-            "this directory is an outdated copy: {change}. Run 'kelson cluster pull {directory}{addresses}', and then this command again"
+            "this cluster directory is an outdated copy: {change}. Run 'kelson cluster pull \
+             {directory}{addresses}', and then run this command again"
         );
         // A reverted checkout cannot be told from an outdated one.
         if !self.reverting_flags.is_empty() {

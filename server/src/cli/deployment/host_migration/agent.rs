@@ -109,7 +109,7 @@ fn run_shadow(host: &Host) -> anyhow::Result<()> {
     reply(Ok(Value::Null))?;
     watchdog
         .join()
-        .map_err(|_| anyhow::anyhow!("the shadow's watchdog has failed"))
+        .map_err(|_| anyhow::anyhow!("the shadow's watchdog failed"))
 }
 
 /// Prints the file that `write` writes, as lines of Base64.

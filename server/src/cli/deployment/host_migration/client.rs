@@ -158,7 +158,7 @@ impl MemberClient {
     pub(super) fn serving_status(&self) -> anyhow::Result<Status> {
         let Self { client, status, .. } = self;
         if status.leader == 0 {
-            bail!("it knows no leader");
+            bail!("it has no leader");
         }
         let read = pb::RangeRequest {
             key: "\0".into(),

@@ -214,7 +214,7 @@ impl Conversion {
             && !own_ids.iter().all(|id| given_ids.contains(id))
         {
             findings.problem(format!(
-                "{} lacks a key that Kelson has in {}. Leave out the flag, so that Kelson's keys are used.",
+                "{} is missing a key that Kelson has in {}. Omit the flag, so that Kelson's keys are used.",
                 given.display(),
                 own.display()
             ));

@@ -199,7 +199,7 @@ impl ServerInvocation {
             != meaning(&[], &variables.clone().into_iter().collect::<Vec<_>>())?
         {
             bail!(
-                "etcd's settings cannot be written as variables; move with kelson-move, which keeps their form"
+                "etcd's settings cannot be written as variables; migrate with kelson-move, which keeps their form"
             );
         }
         for (_, value) in variables.iter_mut().filter(|(name, _)| name.ends_with("_FILE")) {

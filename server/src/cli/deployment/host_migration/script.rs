@@ -55,7 +55,7 @@ pub(crate) fn main(words: &[String]) -> ExitCode {
         Ok(options) => run(&options).map_err(|stop| match stop {
             Stop::Refused => "Nothing was changed.".to_owned(),
             Stop::Incomplete(cause) => format!(
-                "{}\nkelson-move: {} is incomplete. Remove the cause, and run it again.",
+                "{}\nkelson-move: {} is incomplete. Correct the cause, and run the command again.",
                 printable(&format!("{cause:#}")),
                 options.action
             ),
@@ -105,7 +105,9 @@ fn parse(words: &[String]) -> Result<Options, String> {
             ("from-etcd" | "to-etcd" | "start-etcd", None) if options.action.is_empty() => {
                 options.action.clone_from(word)
             }
-            ("from-etcd" | "to-etcd" | "start-etcd", None) => return Err("there are two commands".to_owned()),
+            ("from-etcd" | "to-etcd" | "start-etcd", None) => {
+                return Err("expected one command, but found two".to_owned());
+            }
             _ => return Err(format!("unknown argument {word}")),
         }
     }
@@ -265,7 +267,11 @@ impl Run<'_> {
             service.configure(&setup)?;
         }
         service.switch_to_kelson()?;
-        Ok("Kelson is starting, and serves once all voters have moved. Its log: journalctl --unit kelson --follow".to_owned())
+        Ok(
+            "Kelson is starting, and serves clients once all voters are migrated. To follow its log, run: \
+             journalctl --unit kelson --follow"
+                .to_owned(),
+        )
     }
 
     /// Makes the checks of both commands of the way back. Returns the last line if etcd runs already.
@@ -283,7 +289,7 @@ impl Run<'_> {
         }
         if !has_etcd_database(&service.etcd_dir) {
             self.findings.problem(format!(
-                "{name}.service is running, but {} holds no member in etcd's format.",
+                "{name}.service is running, but {} has no member data in etcd's format.",
                 service.etcd_dir.display()
             ));
         }
@@ -329,7 +335,7 @@ impl Run<'_> {
                 "Once all members have printed the same cluster id, run kelson-move start-etcd on each."
                     .to_owned(),
             ),
-            _ => Err(anyhow!("kelson leave has failed").into()),
+            _ => Err(anyhow!("kelson leave failed").into()),
         }
     }
 
@@ -341,11 +347,11 @@ impl Run<'_> {
         let (name, directory) = (&service.etcd.name, service.etcd_dir.display());
         if service.kelson.process().is_some() || !has_etcd_database(&service.etcd_dir) {
             self.findings.problem(format!(
-                "{directory} holds no stopped member in etcd's format. Run kelson-move to-etcd first."
+                "{directory} has no data of a stopped member in etcd's format. Run kelson-move to-etcd first."
             ));
         } else if service.wal_dir.is_none() && !service.etcd_dir.join("member/wal").is_dir() {
             self.findings
-                .problem(format!("{directory} holds no WAL. Pass --wal-dir."));
+                .problem(format!("{directory} has no WAL. Pass --wal-dir."));
         }
         service.check_paths_for_etcd(&mut self.findings);
         let user = Some(service.etcd.property("User")).filter(|user| !user.is_empty());
@@ -358,7 +364,7 @@ impl Run<'_> {
         }
         service.start_etcd(service.keeps_user())?;
         Ok(format!(
-            "etcd is starting. Its log: journalctl --unit {name} --follow"
+            "etcd is starting. To follow its log, run: journalctl --unit {name} --follow"
         ))
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn failure(program: &str, errors: &[u8]) -> String {
     let errors = String::from_utf8_lossy(errors);
     match errors.lines().rfind(|line| !line.trim().is_empty()) {
         Some(line) => line.trim().trim_end_matches('.').to_owned(),
-        None => format!("{program} has failed"),
+        None => format!("{program} failed"),
     }
 }
 

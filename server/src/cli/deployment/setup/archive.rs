@@ -161,7 +161,8 @@ impl Archive {
             );
         }
         if lacks_key_id || !self.has_secret() {
-            note += "The environment has no lasting credentials for the bucket. Unless the machines have a role, ";
+            note += "The environment has no persistent credentials for the bucket. Unless the hosts have a \
+                 cloud role with access to it, ";
             note += match self.provider {
                 Some(Provider::Google) => {
                     "run this again with a service account's key in GOOGLE_APPLICATION_CREDENTIALS.\n"

@@ -87,8 +87,8 @@ impl Authority {
         let authority = Self::read_even_if_expired(directory, stem)?;
         match authority.certificate.expiry() {
             expiry if expiry <= now() => Err(anyhow!(
-                "{}.crt expired on {}. First run 'kelson cluster rotate-ca --force' on the directory; see \
-                 docs/production.md#replace-the-cas",
+                "{}.crt expired on {}. First run 'kelson cluster rotate-ca --force' on the cluster \
+                 directory; see docs/production.md#replace-the-cas",
                 directory.show(stem),
                 expiry.date()
             )),
@@ -105,8 +105,8 @@ impl Authority {
         let key_file = directory.show(&key_path);
         if !Self::has_key(directory, stem) {
             bail!(
-                "{key_file} is missing, and no machine has it. Copy it from the directory of 'kelson init'. If it is lost, \
-                 'kelson cluster rotate-ca' gives such a cluster new CAs"
+                "{key_file} is missing, and no host has it. Copy it from the cluster directory that 'kelson \
+                 init' wrote. If the key is lost, 'kelson cluster rotate-ca' creates new CAs"
             );
         }
         let blocks = pem::read(&directory.read(&key_path)?).unwrap_or_default();
@@ -136,7 +136,8 @@ impl Authority {
         let end = authority.expiry_of_issued();
         if end < now() + VALIDITY - Duration::DAY {
             say(&format!(
-                "warning: {stem}.crt expires on {}, and so does all that it issues; see docs/production.md#replace-the-cas\n",
+                "warning: {stem}.crt expires on {}, and so does every certificate that it issues; see \
+                 docs/production.md#replace-the-cas\n",
                 end.date()
             ));
         }

@@ -27,9 +27,9 @@ use crate::cli::common::output::{CommandError, say};
 pub(crate) const GROUP: Command = Command {
     name: "certs",
     synopsis: "COMMAND DIR",
-    summary: "List, renew, issue or revoke the certificates of such a cluster.",
-    about: "DIR is a directory that `kelson init` has written. These commands contact nothing, and never delete a key. \
-            `kelson cluster rotate-ca` replaces the CAs.",
+    summary: "List, renew, issue or revoke the certificates of a cluster.",
+    about: "DIR is the cluster directory, which `kelson init` writes. These commands do not contact any \
+         host, and never delete a key. `kelson cluster rotate-ca` replaces the CAs.",
     takes: Takes::Subcommand(&[
         Command {
             name: "certs list",
@@ -73,9 +73,9 @@ pub(crate) const GROUP: Command = Command {
         Command {
             name: "certs member",
             synopsis: "DIR NAME=ADDRESS",
-            summary: "Prepare a further member.",
-            about: "Write the directory of a further member with the settings of the first one, list it in the other files, \
-                    and print how to add it to the running cluster.",
+            summary: "Prepare an additional member.",
+            about: "Write the files of an additional member with the settings of the first member, list it \
+                 in the other files, and print how to add it to the running cluster.",
             takes: Takes::Operands(&["directory", "NAME=ADDRESS"]),
             flags: &[],
             run: member,
@@ -219,7 +219,7 @@ fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
                 );
             }
             _ => say(&format!(
-                "warning: {display_path} is not renewed, because it is a CA or a chain, or another CA has issued it\n"
+                "warning: {display_path} is not renewed, because it is a CA or a chain, or another CA issued it\n"
             )),
         }
     }
@@ -252,8 +252,10 @@ fn client(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     directory.commit()?;
     Ok(writeln!(
         output,
-        "Issued a certificate for the user {name}. Give the application {name}.crt, {name}.key and client-ca.crt.\n\
-         The next 'kelson cluster apply' records it on the machines, so that every copy of the directory can revoke it."
+        "Issued a certificate for the user {name}. Give the application {name}.crt, {name}.key and \
+         client-ca.crt.\n\
+         The next 'kelson cluster apply' records it on the hosts, so that every copy of the cluster \
+         directory can revoke it."
     )?)
 }
 
@@ -267,9 +269,10 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     let quoted_path = printable(&shell_word(&arguments.operands[0]));
     if let Some(until) = revocation.incomplete_until {
         say(&format!(
-            "warning: the directory has no record of the certificates that an older release or another program has issued. If \
-             {name} had one that was renewed or deleted, it is NOT revoked, and may be valid until {}. To lock it out for sure, \
-             run 'kelson cluster rotate-ca {quoted_path}'\n",
+            "warning: the cluster directory has no record of the certificates that an older release or \
+             another program issued. If {name} had one that was renewed or deleted, it is NOT revoked, and \
+             may be valid until {}. To be sure that the client is locked out, run 'kelson cluster rotate-ca \
+             {quoted_path}'\n",
             until.date()
         ));
     }
@@ -281,7 +284,8 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     match revocation.successor.map(|stem| printable(&stem)) {
         Some(stem) => writeln!(
             output,
-            "The commands themselves need {stem}.crt, so it was issued again with a new {stem}.key. Replace any copies of both."
+            "The 'kelson cluster' commands need {stem}.crt, so it was issued again with a new {stem}.key. \
+             Replace any copies of both."
         )?,
         None => writeln!(
             output,
@@ -290,7 +294,9 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     }
     Ok(writeln!(
         output,
-        "\nThe members do not know the list yet. Next, restart them with it, one at a time:\n\n  kelson cluster apply {quoted_path}"
+        "\n\
+         The members do not have the new list yet. Next, restart them with it, one at a time:\n\
+         \n  kelson cluster apply {quoted_path}"
     )?)
 }
 

@@ -132,7 +132,7 @@ impl Issued {
         let serial = |entry: &Entry| {
             let number = x509_parser::num_bigint::BigUint::parse_bytes(entry.serial.as_bytes(), 16);
             let number =
-                number.with_context(|| format!("{:?} in {FILE} is no serial number", entry.serial))?;
+                number.with_context(|| format!("{:?} in {FILE} is not a serial number", entry.serial))?;
             Ok(number.to_bytes_be())
         };
         entries.map(serial).collect()

@@ -49,7 +49,7 @@ impl ClusterEnv {
         let fields: Vec<_> = shell_output.split('\0').collect();
         let [members, endpoints, ssh_user, ca, certificate, key, user, ""] = fields[..] else {
             return Err(evaluation_error(
-                "a shell fails on it; '. ./cluster.env' shows where",
+                "the shell reports an error; '. ./cluster.env' shows where",
             ));
         };
         let pair = |entry: &str| match entry.split_once('=') {

@@ -49,13 +49,14 @@ impl Contradiction {
             Repair::Renew => format!("Regenerate the file with 'kelson certs renew {directory}'"),
             Repair::Pull => format!("Regenerate the file with 'kelson cluster pull {directory}'"),
             Repair::None => format!(
-                "This copy of the directory cannot sign a new file. Take the hosts' file with 'kelson cluster pull {directory}', or \
-                 run 'kelson certs renew' in a copy that has the keys of the CAs"
+                "This copy of the cluster directory cannot sign a new file. Fetch the hosts' file with \
+                 'kelson cluster pull {directory}', or run 'kelson certs renew' in a copy that has the keys \
+                 of the CAs"
             ),
         };
         format!(
-            "{name}/{} does not have {}, although trust.log records that change. A git merge has this effect, because it keeps only \
-             one version of the file. {remedy}, and then run this command again",
+            "{name}/{} does not have {}, although trust.log records that change. A git merge can cause this, \
+             because it keeps only one version of the file. {remedy}, and then run this command again",
             self.file, self.lost_change
         )
     }

@@ -57,7 +57,7 @@ impl Directory {
     pub(crate) fn empty(root: &Path) -> anyhow::Result<Self> {
         match fs::read_dir(root).map(|mut entries| entries.next().is_none()) {
             Ok(false) => Err(anyhow!(
-                "{} is not empty, and its files stay as they are; choose a new directory, or see 'kelson help certs'",
+                "{} is not empty, so nothing was written; choose a new directory, or see 'kelson help certs'",
                 root.display()
             )),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("use", root, error)),
@@ -81,7 +81,8 @@ impl Directory {
             .any(|file| root.join(file).exists())
         {
             bail!(
-                "{} has no client-ca.crt, so it is not a directory that 'kelson init' or 'kelson cluster pull' has written",
+                "{} has no client-ca.crt, so it is not a cluster directory from 'kelson init' or 'kelson \
+                 cluster pull'",
                 root.display()
             );
         }

@@ -38,7 +38,7 @@ pub(crate) fn add(
     further: &[Address],
 ) -> anyhow::Result<String> {
     let model = directory.members()?.into_iter().next();
-    let model = model.context("the directory has no member whose settings could be copied")?;
+    let model = model.context("the cluster directory has no member whose settings could be copied")?;
     check_compatible_with_others(directory, member)?;
     let entries = initial_cluster_entries(directory, &model)?;
     let names = [

@@ -32,7 +32,7 @@ impl Address {
         };
         match ip.map(|ip| ip.to_canonical()) {
             Some(ip) if ip.is_unspecified() || ip.is_multicast() => {
-                Err(anyhow!("the other members cannot dial it"))
+                Err(anyhow!("the other members cannot connect to it"))
             }
             Some(IpAddr::V6(ip)) if ip.is_unicast_link_local() => {
                 Err(anyhow!("a link-local address is not supported"))
@@ -170,13 +170,13 @@ fn check_name(name: &str, is_reserved: impl Fn(&str) -> bool) -> anyhow::Result<
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
     if !is_valid {
         bail!(
-            "invalid name {name:?}: expected up to {NAME_BYTES_MAX} letters, digits and the signs - _ . @, \
-             with a letter or digit first, such as m1"
+            "invalid name {name:?}: expected up to {NAME_BYTES_MAX} letters, digits and the characters - _ . \
+             @, with a letter or digit first, such as m1"
         );
     }
     match is_reserved(&name.to_ascii_lowercase()) {
         true => Err(anyhow!(
-            "invalid name {name:?}: the cluster's directory needs it for a file"
+            "invalid name {name:?}: it is reserved for a file in the cluster directory"
         )),
         false => Ok(()),
     }

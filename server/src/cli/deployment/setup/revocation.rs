@@ -200,8 +200,10 @@ pub(super) fn revoke(directory: &mut Directory, name: &str) -> anyhow::Result<Re
     let serials: BTreeSet<_> = issuance_record.serials_of(&common_name)?.into_iter().collect();
     if serials.is_empty() {
         bail!(
-            "the directory knows no certificate that {CLIENT_CA}.crt has issued to {name}; 'kelson certs list' shows the clients. \
-             If another copy of the directory has issued it, run 'kelson cluster pull'. If its files were deleted, put a copy of {name}.crt back, or see docs/production.md#replace-the-cas"
+            "the cluster directory has no record of a certificate that {CLIENT_CA}.crt issued to {name}; \
+             'kelson certs list' shows the clients. If it was issued from another copy of the directory, run \
+             'kelson cluster pull'. If its files were deleted, put a copy of {name}.crt back, or see \
+             docs/production.md#replace-the-cas"
         );
     }
     let workstation_client = find_workstation_client(directory, &matching_clients, &serials)?;
@@ -281,8 +283,8 @@ fn find_workstation_client<'a>(
         .any(|certificate| serials.contains(&certificate.serial()))
     {
         true => Err(anyhow!(
-            "the commands themselves use {certificate_file}, which would be revoked. First set ETCDCTL_CERT and ETCDCTL_KEY in {} to files in \
-             that directory",
+            "the 'kelson cluster' commands use {certificate_file}, which would be revoked. First set \
+             ETCDCTL_CERT and ETCDCTL_KEY in {} to files in that directory",
             directory.show(cluster_env::FILE)
         )),
         false => Ok(None),

@@ -40,7 +40,7 @@ pub(crate) fn plan_update(directory: &mut Directory) {
                 directory.replace(script.name, script.text.to_owned());
             }
             Ok(text) if !text.contains("kelson cluster") => say(&format!(
-                "warning: {} is your own script, and lacks the checks of 'kelson cluster apply'\n",
+                "warning: {} is your own script, and does not run the checks of 'kelson cluster apply'\n",
                 directory.show(script.name)
             )),
             // The script is current, or it is missing or unreadable and therefore cannot run.

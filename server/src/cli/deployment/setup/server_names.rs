@@ -15,8 +15,9 @@ use crate::cli::common::flag::Flag;
 use crate::cli::common::output::CommandError;
 
 #[rustfmt::skip]
-pub(crate) const FLAG: Flag = Flag::value("tls-san", "", "[MEMBER=]NAME: a further host name or address for the server \
-    certificates of all members or of one, such as that of a load balancer. It can be repeated.");
+pub(crate) const FLAG: Flag = Flag::value("tls-san", "", "[MEMBER=]NAME: an additional host name or address \
+     for the server certificates of all members or of one, such as that of a load balancer. The flag can be \
+     repeated.");
 
 /// The values of `--tls-san`, each with the member that it is limited to.
 #[derive(Default)]

@@ -188,8 +188,8 @@ fn describe(ending: Ending) -> anyhow::Error {
     match ending {
         Ending::Invalid(cause) | Ending::Syntax(cause) => anyhow!(cause),
         Ending::Shadowed { variable } => anyhow!(
-            "the unit gives {variable} as a flag too, and a member refuses a setting that is both. Delete the flag with \
-             'systemctl edit --full kelson' on the machine"
+            "the unit also passes {variable} as a flag, and a member rejects a setting that is both a flag \
+             and a variable. Delete the flag with 'systemctl edit --full kelson' on the host"
         ),
         ending => anyhow!("no member would start with it: {ending:?}"),
     }

@@ -35,14 +35,15 @@ pub(crate) const COMMAND: Command = Command {
     name: "shrink",
     synopsis: "--peer-urls URLS [flags]",
     summary: "Remove members safely, before they are stopped.",
-    about: "Remove each member that has one of these peer URLs, one at a time, and as soon as that is safe. Exits with 0 \
-            once none is left, or if the cluster cannot be asked and none of their host names exists. The endpoints are \
-            those of members that stay.",
+    about: "Remove each member that has one of these peer URLs, one at a time, and as soon as that is safe. \
+         Exits with 0 once no such member is left, or if the cluster is unreachable and none of the URLs' \
+         host names exists. Pass the endpoints of the members that stay.",
     takes: Takes::Operands(&[]),
     flags: &[&[
-        Flag::value("peer-urls", "", "Peer URLs, separated by commas. Those of no member are ignored."),
+        Flag::value("peer-urls", "", "Peer URLs, separated by commas. A URL that belongs to no member is ignored."),
         Flag::value("timeout", "2m", "How long to keep trying."),
-        Flag::value("settle", "10s", "While one of the hosts exists, how long none of them must have joined."),
+        Flag::value("settle", "10s", "While one of the host names still exists, how long the cluster must \
+             stay free of these peer URLs."),
     ], connection::FLAGS],
     run,
 };
@@ -129,7 +130,7 @@ fn shrink(options: &Options) -> Result<(), CommandError> {
             // The member list is unavailable, but stopping pods without data loses nothing.
             Err(Failure::Unlisted(cause)) if !was_refused && options.peer_urls.iter().all(has_no_data) => {
                 return Ok(print(&format!(
-                    "none of these hosts exists or has data, and the cluster cannot be asked: {}\n",
+                    "none of these hosts exists or has data, and the cluster is unreachable: {}\n",
                     printable(&cause)
                 ))?);
             }

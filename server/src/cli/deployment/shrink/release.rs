@@ -51,7 +51,7 @@ impl Release {
             return Ok(());
         }
         Err(anyhow!(
-            "this release was restored: keep restore.revision={}. To leave that data behind, first delete the \
+            "this release was restored: keep restore.revision={}. To abandon that data, first delete the \
              ConfigMap whose name ends with -restored",
             self.restored_revision
         ))

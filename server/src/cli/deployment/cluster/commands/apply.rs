@@ -22,15 +22,16 @@ use crate::config::flags::{self, quantity};
 pub(super) const APPLY: Command = Command {
     name: "cluster apply",
     synopsis: "DIR [flags]",
-    summary: "Make the machines match the directory: install, start, and deliver changes.",
-    about: "Give each machine the binary, the service, and its certificates and settings, and start the members that are down. \
-            Restart those that differ from the directory or from their installed binary, one at a time and the leader last.\n\
-            A member is stopped only while the others serve and are a quorum. One that fails after a change gets its former \
-            settings back.",
+    summary: "Install and start a cluster, or deploy changes from its directory.",
+    about: "Install the binary, the service, the certificates and the settings on each host, and start the \
+         members that are down. Restart the members that differ from the cluster directory or from their \
+         installed binary, one at a time and the leader last.\n\
+         A member is stopped only while the other healthy members are a quorum. If a member fails after a \
+         change, its settings are rolled back.",
     takes: Takes::Operands(&["directory"]),
     flags: &[&[
-        Flag::value("set", "", "NAME=VALUE: first set this variable in each member's kelson.env. An empty value deletes it. It \
-            can be repeated."),
+        Flag::value("set", "", "NAME=VALUE: first set this variable in each member's kelson.env. An empty \
+             value deletes the variable. The flag can be repeated."),
     ], CONSENT, CONNECTION],
     run: apply,
 };
@@ -39,11 +40,12 @@ pub(super) const APPLY: Command = Command {
 pub(super) const UPGRADE: Command = Command {
     name: "cluster upgrade",
     synopsis: "DIR [flags]",
-    summary: "Install this binary on the machines, one member at a time.",
-    about: "Upload this binary to all machines, and then restart the members with it, one at a time. It changes no setting. Where a \
-            package has installed Kelson, upgrade the package and run `kelson cluster apply` instead.",
+    summary: "Install this binary on the hosts, one member at a time.",
+    about: "Upload this binary to all hosts, and then restart the members with it, one at a time. No setting \
+         is changed. If Kelson was installed from a package, upgrade the package on each host and run \
+         `kelson cluster restart` instead.",
     takes: Takes::Operands(&["directory"]),
-    flags: &[&[BINARY.help("The kelson to install; by default this one.")], CONSENT, CONNECTION],
+    flags: &[&[BINARY.help("The kelson binary to install; by default the running one.")], CONSENT, CONNECTION],
     run: upgrade,
 };
 
@@ -63,8 +65,8 @@ pub(super) const PUSH: Command = Command {
     name: "cluster push",
     synopsis: "DIR [--restart] [NAME[=ADDRESS]...]",
     summary: "",
-    about: "What DIR/push runs: deliver the files to all members, or to those named, without a question. ADDRESS is where ssh \
-            reaches that member's machine.",
+    about: "What DIR/push runs: deploy the files to all members, or to the named ones, without asking for \
+         confirmation. ADDRESS is the SSH address of that member's host.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[Flag::switch("restart", "false", "Also restart those members, one at a time.")], CONNECTION],
     run: push,
@@ -127,18 +129,18 @@ fn parse_setting(assignment: &str) -> Result<(&str, &str), CommandError> {
         && let Some(intended_name) = intended_variable(name)
     {
         return Err(CommandError::Syntax(format!(
-            "{name} is no setting; did you mean {intended_name}?"
+            "{name} is not a setting; did you mean {intended_name}?"
         )));
     }
     if name == "ETCD_QUOTA_BACKEND_BYTES" && lacks_unit(value) {
         return Err(CommandError::Syntax(format!(
-            "a quota of {value} bytes would refuse the cluster's writes; add a unit, as in 8GiB"
+            "a quota of {value} bytes would make the cluster reject writes; add a unit, as in 8GiB"
         )));
     }
     // With `new`, members that have lost their disks would bootstrap an empty cluster.
     if name == "ETCD_INITIAL_CLUSTER_STATE" {
         return Err(CommandError::syntax(
-            "ETCD_INITIAL_CLUSTER_STATE records whether the cluster has run, and cannot be set",
+            "ETCD_INITIAL_CLUSTER_STATE records whether the cluster is bootstrapped, and cannot be set",
         ));
     }
     if name == "ETCD_ENABLE_STATUS_PAGE" && quantity::boolean(value) == Ok(false) {

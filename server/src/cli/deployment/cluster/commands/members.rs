@@ -26,14 +26,15 @@ use crate::cli::deployment::setup::{environment, members};
 pub(super) const ADD: Command = Command {
     name: "cluster add",
     synopsis: "DIR NAME=ADDRESS [flags]",
-    summary: "Add a member on a new machine.",
-    about: "Issue the certificates of a new member, give it the settings of the first one, install it, and wait until it has \
-            caught up. For a member that the directory has already, NAME is enough.",
+    summary: "Add a member on a new host.",
+    about: "Issue the certificates of a new member, copy the settings of the first member, install the new \
+         member, and wait until it has caught up. For a member that is already in the cluster directory, \
+         NAME is enough.",
     takes: Takes::Operands(&["directory", "NAME=ADDRESS"]),
     flags: &[&[
-        Flag::switch("witness", "false", "Make it a witness, which votes and serves no clients."),
-        Flag::switch("replica", "false", "Make it a read replica, which does not vote."),
-        server_names::FLAG.help("A further host name or address for its server certificate. It can be repeated."),
+        Flag::switch("witness", "false", "Add a witness, which votes but serves no clients."),
+        Flag::switch("replica", "false", "Add a read replica, which is a permanent non-voting member."),
+        server_names::FLAG.help("An additional host name or address for its server certificate. The flag can be repeated."),
     ], CONSENT, CONNECTION],
     run: add,
 };
@@ -42,9 +43,10 @@ pub(super) const ADD: Command = Command {
 pub(super) const REMOVE: Command = Command {
     name: "cluster remove",
     synopsis: "DIR NAME [flags]",
-    summary: "Remove a member from the cluster and from the directory.",
-    about: "Remove the member from the cluster and from every list. If its machine responds, stop its service, and set its data \
-            aside. Its files move to DIR/.removed.",
+    summary: "Remove a member from the cluster and from the cluster directory.",
+    about: "Remove the member from the cluster and from the other members' settings. If its host is \
+         reachable, stop its service, and move its data to member.old.N. Its keys and settings move to \
+         DIR/.removed.",
     takes: Takes::Operands(&["directory", "name"]),
     flags: &[CONSENT, CONNECTION],
     run: remove,
@@ -54,9 +56,10 @@ pub(super) const REMOVE: Command = Command {
 pub(super) const REPLACE: Command = Command {
     name: "cluster replace",
     synopsis: "DIR NAME[=ADDRESS] [flags]",
-    summary: "Replace a member that has lost its disk or its machine.",
-    about: "Remove the member from the cluster, set aside what is left of its data, and add it again: on the same machine, or on \
-            the one at ADDRESS. A member that serves at that address is left as it is. The other members must be a quorum.",
+    summary: "Replace a member that has lost its disk or its host.",
+    about: "Remove the member from the cluster, move any remaining data to member.old.N, and add the member \
+         again: on the same host, or on the host at ADDRESS. A member that is healthy at that address is not \
+         replaced. The other members must have a quorum.",
     takes: Takes::Operands(&["directory", "NAME[=ADDRESS]"]),
     flags: &[CONSENT, CONNECTION],
     run: replace,
@@ -68,7 +71,7 @@ fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     match (peer_urls(&directory, name)?, member) {
         (Some(urls), Some(member)) if !member.is_at(&urls) => {
             return Err(anyhow!(
-                "{name} is at {}. Choose another name, or use 'kelson cluster replace'",
+                "{name} already exists at {}. Choose another name, or use 'kelson cluster replace'",
                 urls.join(",")
             )
             .into());
@@ -109,7 +112,7 @@ fn create(
     let name = &member.name;
     if directory.has(&environment::path_of(name)) {
         return Err(anyhow!(
-            "{} exists, and cluster.env does not list it; move it away",
+            "{} exists, but cluster.env does not list it; move it out of the cluster directory",
             directory.show(name)
         )
         .into());
@@ -133,7 +136,7 @@ fn remove(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> 
     let location = original_locations.iter().find(|location| location.path == *name);
     match location {
         Some(_) if original_locations.len() == 1 => {
-            return Err(anyhow!("{name} is the only member. Add another one first").into());
+            return Err(anyhow!("{name} is the only member. Add another member first").into());
         }
         Some(_) => members::remove(&mut directory, name)?,
         None => {}
@@ -156,7 +159,7 @@ fn remove(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> 
         .any(|entry| entry.label() == name);
     // Without this check, a mistyped name would look like a removal that has succeeded.
     if !was_in_directory && !is_in_cluster {
-        return Err(anyhow!("neither the directory nor a running member knows {name:?}").into());
+        return Err(anyhow!("neither the cluster directory nor a running member knows {name:?}").into());
     }
     let goal = Goal {
         excluded_members: vec![name.clone()],
@@ -169,7 +172,10 @@ fn replace(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError>
     let mut directory = shared::open(arguments)?;
     let (name, member) = named_member(arguments)?;
     let urls = peer_urls(&directory, name)?.with_context(|| {
-        format!("the directory has no member {name:?}. If another copy has added it, first run 'kelson cluster pull'")
+        format!(
+            "the cluster directory has no member {name:?}. If it was added from another copy of the \
+             directory, first run 'kelson cluster pull'"
+        )
     })?;
     let original_locations = Layout::locations(&directory)?;
     let cluster = match member {

@@ -18,9 +18,10 @@ use crate::cli::common::command::{Command, Takes};
 pub(crate) const GROUP: Command = Command {
     name: "cluster",
     synopsis: "COMMAND DIR [flags]",
-    summary: "Install, change, upgrade or recover such a cluster, over ssh.",
-    about: "DIR is a directory that `kelson init`, `kelson cluster adopt` or `pull` has written. Each command checks the machines, prints its plan, and asks before \
-            it changes anything. After an interruption, run it again.",
+    summary: "Install, change, upgrade or recover a cluster, over SSH.",
+    about: "DIR is the cluster directory, which `kelson init`, `kelson cluster adopt` or `kelson cluster \
+         pull` writes. Each command checks the hosts, prints its plan, and asks for confirmation before it \
+         changes anything. If a command is interrupted, run it again.",
     takes: Takes::Subcommand(&[
         apply::APPLY,
         apply::UPGRADE,

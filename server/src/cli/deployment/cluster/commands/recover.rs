@@ -23,11 +23,13 @@ use crate::cli::deployment::setup::{members, syntax_error};
 pub(super) const COMMAND: Command = Command {
     name: "cluster recover",
     synopsis: "DIR [NAME=ADDRESS...] [flags]",
-    summary: "After the quorum is lost for good, continue from the newest survivor.",
-    about: "Stop all members, force a new cluster from the one with the newest log, and add the others to it. Their data is set \
-            aside. Writes that never reached that member are lost.\n\
-            NAME=ADDRESS says that the disk of a member has come to a new address, as after a restore of virtual machines.\n\
-            It refuses while a quorum serves or can be started, and while a machine cannot be asked.",
+    summary: "Recover from a permanent loss of quorum, using the newest surviving member.",
+    about: "Stop all members, force a new cluster from the member with the newest log, and add the others to \
+         it. Their data is moved to member.old.N. Writes that never reached that member are lost.\n\
+         NAME=ADDRESS gives the new address of a member whose disk was moved, for example after a restore of \
+         virtual machines.\n\
+         The command refuses to run while the cluster has a quorum or could regain one, and while a host \
+         that --without does not name is unreachable over SSH.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[WITHOUT], CONSENT, CONNECTION],
     run,
@@ -78,8 +80,8 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     run.warnings = notes;
     if is_already_forced {
         run.warnings.push(
-            "NOTHING IS FORCED by this run, because the recovery that was interrupted has forced its survivor already. This run \
-             only starts and adds the members that are missing."
+            "NOTHING IS FORCED by this run, because the interrupted recovery already forced a new cluster \
+             from its survivor. This run only starts and adds the members that are missing."
                 .to_owned(),
         );
     } else {
@@ -123,7 +125,8 @@ fn plan_moves(
             .try_for_each(|other| moved.check_compatible_with(other))?;
         let Some(present) = present_members.iter().find(|present| present.name == moved.name) else {
             bail!(
-                "the directory has no member {:?}. If another copy has added it, first run 'kelson cluster pull'",
+                "the cluster directory has no member {:?}. If it was added from another copy of the \
+                 directory, first run 'kelson cluster pull'",
                 moved.name
             );
         };
@@ -139,7 +142,7 @@ fn plan_moves(
         ) {
             members::remove(directory, &present.name)?;
             notes.push(format!(
-                "{} leaves the directory, because {} has its address.",
+                "{} is removed from the cluster directory, because {} now has its address.",
                 present.name, moved.name
             ));
         }
@@ -150,7 +153,7 @@ fn plan_moves(
         .filter_map(|moved| shared::last_removed(directory, &moved.name, &original_locations));
     if !moved_members.is_empty() {
         notes.push(
-            "Make sure that the former machines stay off. Afterwards, give the clients the new endpoints."
+            "Make sure that the previous hosts stay off. Afterwards, give the clients the new endpoints."
                 .to_owned(),
         );
     }

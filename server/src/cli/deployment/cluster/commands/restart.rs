@@ -19,12 +19,12 @@ use crate::cli::deployment::cluster::world::{Goal, Intent, Restarts};
 pub(super) const COMMAND: Command = Command {
     name: "cluster restart",
     synopsis: "DIR [NAME...] [flags]",
-    summary: "Restart the members one at a time, or reboot their machines.",
-    about: "Restart all members, or those named, one at a time and the leader last. A member is stopped only while the others serve \
-            and are a quorum. It changes no setting.",
+    summary: "Restart the members one at a time, or reboot their hosts.",
+    about: "Restart all members, or the named ones, one at a time and the leader last. A member is stopped \
+         only while the other healthy members are a quorum. No setting is changed.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
-        Flag::switch("reboot", "false", "Reboot each member's machine, and wait until the member serves again."),
+        Flag::switch("reboot", "false", "Reboot each member's host, and wait until the member is healthy again."),
     ], CONSENT, CONNECTION],
     run,
 };
@@ -67,13 +67,13 @@ fn check_reboots(cluster: &Cluster) -> anyhow::Result<()> {
         let name = &site.member.name;
         if site.facts.boot_id.is_empty() {
             bail!(
-                "the machine of {name} reports no boot id, so nothing would show that it has rebooted. Nothing was changed"
+                "the host of {name} reports no boot id, so its reboot could not be verified. Nothing was changed"
             );
         }
         if Some(&site.facts.boot_id) == own_boot_id.as_ref() {
             bail!(
-                "this command runs on the machine of {name}, so it does not reboot that. Name only the other members, or run it on \
-                 another machine. Nothing was changed"
+                "this command runs on the host of {name}, so it cannot reboot that host. Name only the other \
+                 members, or run the command on another host. Nothing was changed"
             );
         }
     }

@@ -22,8 +22,8 @@ pub(super) const COMMAND: Command = Command {
     name: "cluster rotate-key",
     synopsis: "DIR [flags]",
     summary: "Encrypt the members' data with a new key.",
-    about: "Put a new key in front of the data keys, restart the members one at a time, and wait until each has converted its \
-            data. The old keys stay. If an earlier rotation is unfinished, finish that one instead.",
+    about: "Add a new data key, restart the members one at a time, and wait until each has re-encrypted its \
+         data. The old keys are kept. If an earlier rotation is unfinished, finish that one instead.",
     takes: Takes::Operands(&["directory"]),
     flags: &[CONSENT, CONNECTION],
     run,
@@ -42,7 +42,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     } else {
         add_key(&mut directory, &cluster.layout)?;
         cluster.reload(&directory)?;
-        "The directory gets a new data key."
+        "The cluster directory gets a new data key."
     };
     let mut run = Run::new(
         cluster,
@@ -68,7 +68,7 @@ fn is_unfinished(cluster: &Cluster) -> anyhow::Result<bool> {
             Reach::Asked(host) => host,
             Reach::Unreachable(cause) | Reach::Foreign(cause) => {
                 bail!(
-                    "a rotation needs every member, and {} cannot be asked: {cause}",
+                    "a rotation needs every member, but {} is unreachable over SSH: {cause}",
                     machine.name
                 );
             }

@@ -20,7 +20,7 @@ use crate::cli::deployment::setup::{directory_operand, environment, members, ren
 /// The flags that decide whether a command changes anything.
 #[rustfmt::skip]
 pub(super) const CONSENT: &[Flag] = &[
-    Flag::switch("yes", "false", "Do not ask. Without it and without a terminal, nothing changes.").letter("y"),
+    Flag::switch("yes", "false", "Do not ask for confirmation. Without this flag and without a terminal, nothing is changed.").letter("y"),
     Flag::switch("dry-run", "false", "Only print the plan."),
 ];
 
@@ -28,17 +28,18 @@ pub(super) const CONSENT: &[Flag] = &[
 pub(super) const CONNECTION: &[Flag] = &[BINARY, LOGIN[0], LOGIN[1]];
 
 #[rustfmt::skip]
-pub(super) const BINARY: Flag = Flag::value("binary", "", "The kelson for a machine that has none; by default this one.");
+pub(super) const BINARY: Flag = Flag::value("binary", "", "The kelson binary for a host that has none; by default the running one.");
 
 #[rustfmt::skip]
 pub(super) const LOGIN: [Flag; 2] = Flag::with_variables(ETCDCTL, [
-    Flag::value("user", "", "NAME or NAME:PASSWORD with the root role, for a cluster whose auth takes passwords."),
+    Flag::value("user", "", "NAME or NAME:PASSWORD with the root role, for a cluster with password authentication."),
     Flag::value("password", "", "Password; --user is then only a name. It is never stored."),
 ]);
 
 #[rustfmt::skip]
-pub(super) const WITHOUT: Flag = Flag::value("without", "", "Members to leave out, separated by commas: those whose machines are \
-    lost and stay off, or whose data is corrupt. `kelson cluster replace` brings them back later.");
+pub(super) const WITHOUT: Flag = Flag::value("without", "", "Members to exclude, separated by commas: those \
+     whose hosts are lost and stay off, or whose data is corrupt. `kelson cluster replace` adds them back \
+     later.");
 
 pub(super) fn consent(arguments: &Arguments) -> Result<Consent, CommandError> {
     let is_dry_run = arguments.is_set("dry-run")?;
@@ -146,9 +147,9 @@ pub(super) fn connect_for_recovery(
         binary,
         known_peers,
     )?;
-    cluster
-        .repairs
-        .extend(renewed_file.map(|file| format!("{file} has expired, and is renewed in the directory.")));
+    cluster.repairs.extend(
+        renewed_file.map(|file| format!("{file} has expired, and is renewed in the cluster directory.")),
+    );
     if let Some(migration) = Record::read(directory.root())?.and_then(|record| record.migration) {
         migration.check_finished(&cluster.world())?;
     }
@@ -171,7 +172,7 @@ pub(super) fn prepare_new_members(cluster: &mut Cluster, directory: &mut Directo
         }
         for path in renewal::complete_member(directory, &machine.name)? {
             cluster.repairs.push(format!(
-                "{path} has expired or is missing, and is issued again in the directory."
+                "{path} has expired or is missing, and is issued again in the cluster directory."
             ));
             has_changed = true;
         }
@@ -202,8 +203,9 @@ pub(super) fn exclusion_warning(excluded_members: &[String]) -> Option<String> {
     let names = excluded_members.join(", ");
     (!excluded_members.is_empty()).then(|| {
         format!(
-            "Left out: {names}. Their old data must never run again, or it could form a second cluster. Bring each back with \
-             'kelson cluster replace', or give it up with 'kelson cluster remove'."
+            "Excluded: {names}. Never start an excluded member on its old data, because it could form a \
+             second cluster. Add each one back with 'kelson cluster replace', or remove it with 'kelson \
+             cluster remove'."
         )
     })
 }

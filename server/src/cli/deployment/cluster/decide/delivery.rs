@@ -83,7 +83,8 @@ fn end_after_rollback(situation: &Situation<'_>) -> Option<Next> {
         .map(|asked| asked.machine.name.as_str())
         .collect();
     Some(Next::Refuse(format!(
-        "{} {failure}. The former settings and binary are back on {}. Correct the change, and run the command again",
+        "{} {failure}. The settings and the binary were rolled back on {}. Correct the change, and run the \
+         command again",
         victim.machine.name,
         names.join(", ")
     )))

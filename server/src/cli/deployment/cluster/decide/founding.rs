@@ -28,10 +28,12 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
         let name = &machine.name;
         match &machine.reach {
             Reach::Unreachable(cause) | Reach::Foreign(cause) => Some(format!(
-                "a new cluster starts only once every machine is known to be empty, and {name} cannot be asked: {cause}"
+                "a new cluster is bootstrapped only after every host is verified to be empty, but {name} is \
+                 unreachable over SSH: {cause}"
             )),
             Reach::Asked(host) if host.data == Data::Incomplete && !host.is_running() => Some(format!(
-                "a new cluster starts only on empty machines, and {name} has data. To set it aside, see docs/production.md#start-over"
+                "a new cluster is bootstrapped only on empty hosts, but {name} has data. To move that data \
+                 aside, see docs/production.md#start-over"
             )),
             Reach::Asked(_) => None,
         }
@@ -72,8 +74,8 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
             Next::Wait(format!("{} to respond", asked.machine.name))
         }
         Some(asked) => Next::Refuse(format!(
-            "{} has data and does not respond, so the empty members are not started. 'journalctl -u kelson' on its machine says \
-             why. To set the data aside, see docs/production.md#start-over",
+            "{} has data and does not respond, so the empty members are not started. 'journalctl -u kelson' \
+             on its host shows the cause. To move the data aside, see docs/production.md#start-over",
             asked.machine.name
         )),
     })

@@ -42,26 +42,29 @@ fn unusable_machine(situation: &Situation<'_>) -> Option<String> {
             Reach::Foreign(cause) => Some(format!("{name}: {cause}")),
             Reach::Asked(host) => host.obstacle.as_ref().map(|cause| format!("{name}: {cause}")),
             Reach::Unreachable(cause) if machine.sighting.is_some() && machine.intent != Intent::Keep => Some(format!(
-                "{name} serves, and its machine cannot be asked: {cause}. Make it reachable by ssh, and run the command again"
+                "{name} is healthy, but its host is unreachable over SSH: {cause}. Restore SSH access to the \
+                 host, and run the command again"
             )),
             // Members that nothing has stopped could keep serving the old data beside the new cluster.
             Reach::Unreachable(cause) if situation.goal.recovery == Some(Recovery::Force) && !machine.has_moved => Some(format!(
-                "{name} cannot be asked, so its member may still run: {cause}. Bring the machine back. If its disk has a new \
-                 address, add {name}=ADDRESS. If it is lost, make sure that it stays off, and add --without {name}"
+                "{name} is unreachable over SSH, so its member may still be running: {cause}. Bring the host \
+                 back online. If its disk is now at another address, add {name}=ADDRESS. If the host is \
+                 permanently lost, make sure that it stays off, and add --without {name}"
             )),
             Reach::Unreachable(cause) if situation.goal.recovery.is_some() => Some(format!(
-                "{name} cannot be asked, so its member may still run: {cause}. Bring the machine back. If it is lost, make sure \
-                 that it stays off, and add --without {name}"
+                "{name} is unreachable over SSH, so its member may still be running: {cause}. Bring the host \
+                 back online. If the host is permanently lost, make sure that it stays off, and add \
+                 --without {name}"
             )),
             // The run would remove a member that may be healthy, and could not start its successor.
             Reach::Unreachable(cause) if machine.intent == Intent::Replace => Some(format!(
-                "{name} cannot be asked: {cause}. Make its machine reachable by ssh, and run the command again. To use another \
-                 machine, run {}",
+                "{name} is unreachable over SSH: {cause}. Restore SSH access to its host, and run the \
+                 command again. To use another host, run {}",
                 situation.command("replace", &format!("{name}=ADDRESS"))
             )),
             // The cluster would list a new member that the run cannot start.
             Reach::Unreachable(cause) if machine.intent != Intent::Keep => Some(format!(
-                "{name} cannot be asked: {cause}. Make its machine reachable by ssh, and run the command again"
+                "{name} is unreachable over SSH: {cause}. Restore SSH access to its host, and run the command again"
             )),
             // One lost machine must not block the repair of the others. `outcome` reports it at the end.
             Reach::Unreachable(_) => None,
@@ -106,14 +109,16 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
         .map(|(asked, identity)| format!("{} of {}", asked.machine.name, identity.cluster_id));
     if situation.world.has_unfinished_restore && situation.serving_view.is_none() {
         return Some(format!(
-            "a 'kelson cluster restore' is unfinished, and has left the data of two clusters ({}). Run that command again. To go \
-             back to the old data instead, see docs/recovery.md#give-up-a-recovery",
+            "a 'kelson cluster restore' is unfinished, so the hosts have data from two clusters ({}). Run \
+             that command again. To roll back to the old data instead, see \
+             docs/recovery.md#give-up-a-recovery",
             owners.collect::<Vec<_>>().join(", ")
         ));
     }
     Some(format!(
-        "the machines have the members of two clusters ({}). With systemctl, let only the members of the right one run. Then run \
-         {} for each of the others. If a restore from another copy of the directory was interrupted, run {} instead",
+        "the hosts have members of two clusters ({}). Decide which cluster to keep, and use systemctl to \
+         start its members and stop all others. Then run {} for each stopped member. If a restore from \
+         another copy of the cluster directory was interrupted, run {} instead",
         owners.collect::<Vec<_>>().join(", "),
         situation.command("replace", "NAME"),
         situation.command("restore", "FILE")
@@ -145,8 +150,9 @@ fn unknown_member(situation: &Situation<'_>) -> Option<String> {
         && let Some(machine) = machine_with_same_name
     {
         return Some(format!(
-            "the cluster has the member {} at {}, and the directory has it at {}. To finish its move, run {} with the directory's \
-             address. If you have not begun a move, run {}",
+            "the cluster has the member {} at {}, but the cluster directory has it at {}. To finish changing \
+             its address, run {} with the address from the directory. If you did not change its address, run \
+             {}",
             entry.name,
             entry.peer_urls.join(","),
             machine.peer_urls.join(","),
@@ -166,14 +172,14 @@ fn unknown_member(situation: &Situation<'_>) -> Option<String> {
     // Without a quorum, `pull` would follow the recorded removal, and change nothing.
     if situation.world.removed_members.contains(name) {
         return Some(format!(
-            "the cluster has the member {name} at {peer_urls}, whose removal is unfinished. If it still has its data, take it back \
-             with {}. To give it up, {remedy}",
+            "the cluster has the member {name} at {peer_urls}, whose removal is unfinished. If the member \
+             still has its data, add it back with {}. To remove it permanently, {remedy}",
             situation.command("add", &format!("{name}=ADDRESS"))
         ));
     }
     Some(format!(
-        "the cluster has the member {name} at {peer_urls}, and the directory lacks it. Run {}, and then this command again. To give \
-         that member up instead, {remedy}",
+        "the cluster has the member {name} at {peer_urls}, which is missing from the cluster directory. Run \
+         {}, and then run this command again. To remove that member instead, {remedy}",
         situation.command("pull", "")
     ))
 }

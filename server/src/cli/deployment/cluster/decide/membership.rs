@@ -61,13 +61,13 @@ pub(super) fn unmet(situation: &Situation<'_>) -> Option<String> {
     let change = match (next_to_remove(situation), next_to_add(situation)) {
         _ if situation.serving_view.is_none() && situation.changes_members() => {
             return Some(format!(
-                "the members can change only with a quorum, and {}",
+                "a membership change needs a quorum, but {}",
                 outcome::no_quorum(situation)
             ));
         }
         (Some(entry), _) if entry.suffrage == Suffrage::Voter && voter_count(situation) == 1 => {
             return Some(format!(
-                "{} is the only voter. Add another one first",
+                "{} is the only voter. Add another voter first",
                 entry.label()
             ));
         }
@@ -76,7 +76,7 @@ pub(super) fn unmet(situation: &Situation<'_>) -> Option<String> {
         (None, None) => return None,
     };
     Some(format!(
-        "too few voters serve for a quorum of the cluster {change}: {}. {}",
+        "too few voters are healthy for a quorum of the cluster {change}: {}. {}",
         outcome::describe_non_serving(situation),
         outcome::remedy(situation)
     ))

@@ -26,7 +26,7 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
     if situation.goal.awaits_conversion
         && let Some(asked) = situation.managed().find(is_converting)
     {
-        return Next::Wait(format!("{} to convert its data", asked.machine.name));
+        return Next::Wait(format!("{} to re-encrypt its data", asked.machine.name));
     }
     let mut leftovers = unreachable(situation);
     leftovers.extend(situation.managed().filter_map(|asked| leftover(situation, asked)));
@@ -41,16 +41,18 @@ pub(super) fn unreachable(situation: &Situation<'_>) -> Vec<String> {
     let line = |machine: &Machine| match &machine.reach {
         // The cause is then likely the workstation's, and a replacement would need a quorum anyway.
         Reach::Unreachable(cause) if machine.intent.is_managed() && situation.asked().next().is_none() => {
-            Some(format!("{} cannot be asked: {cause}", machine.name))
+            Some(format!("{} is unreachable over SSH: {cause}", machine.name))
         }
         Reach::Unreachable(cause) if machine.intent.is_managed() && machine.sighting.is_some() => {
             Some(format!(
-                "{} serves, and its machine cannot be asked: {cause}. Run the command again once ssh reaches it",
+                "{} is healthy, but its host is unreachable over SSH: {cause}. Restore SSH access to the \
+                 host, and run the command again",
                 machine.name
             ))
         }
         Reach::Unreachable(cause) if machine.intent.is_managed() => Some(format!(
-            "{} cannot be asked: {cause}. Run the command again once its machine is back. If that is lost, run {}",
+            "{} is unreachable over SSH: {cause}. Run the command again when its host is back online. If the \
+             host is permanently lost, run {}",
             machine.name,
             situation.command("replace", &format!("{}=ADDRESS", machine.name))
         )),
@@ -75,20 +77,22 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
             format!("{name} was removed from the cluster, so it is not started. Run {replace_command}")
         }
         Standing::Outside => format!(
-            "{name} is in the directory, and is not a member of the cluster. Run {} or {}",
+            "{name} is in the cluster directory, but is not a member of the cluster. Run {} or {}",
             situation.command("add", name),
             situation.command("remove", name)
         ),
         Standing::Lost if host.data == Data::None && host.failure.is_none() => {
             format!(
-                "{name} has no data. If its disk is only not mounted, mount it and run the command again. Otherwise run {replace_command}"
+                "{name} has no data. If its volume is not mounted, mount it and run the command again. \
+                 Otherwise run {replace_command}"
             )
         }
         Standing::Lost if host.failure.is_none() => {
             format!("{name} has data that is incomplete or outdated. Run {replace_command}")
         }
         _ if is_restartable(situation, asked) => format!(
-            "{name} {}. 'journalctl -u kelson' on its machine may say why. If it hangs, restart it with {}",
+            "{name} {}. 'journalctl -u kelson' on its host may show the cause. If the member hangs, restart \
+             it with {}",
             state(host),
             restart_command(situation, &[name])
         ),
@@ -102,12 +106,13 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
         // The member may lack only a quorum. Advice to replace it could cost the last good copy of the data.
         _ if situation.serving_view.is_none() && matches!(host.condition, Condition::Idle(_)) => {
             format!(
-                "{name} {}. 'journalctl -u kelson' on its machine says more",
+                "{name} {}. 'journalctl -u kelson' on its host has details",
                 state(host)
             )
         }
         _ if !host.is_serving() => format!(
-            "{name} {}. 'journalctl -u kelson' on its machine says more. If it cannot be repaired, run {replace_command}",
+            "{name} {}. 'journalctl -u kelson' on its host has details. If the member cannot be repaired, \
+             run {replace_command}",
             state(host)
         ),
         _ if host.accepted_revoked_client.is_some() => format!(
@@ -117,11 +122,12 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
         ),
         _ if host.restart_reasons.is_empty() || situation.goal.restarts == Restarts::Stopped => return None,
         _ if situation.run_state.started.contains(&asked.index) => format!(
-            "{name} differs from the directory after its restart ({}). 'systemctl cat kelson' on its machine shows what overrides it",
+            "{name} differs from the cluster directory after its restart ({}). 'systemctl cat kelson' on its \
+             host shows what overrides the settings",
             host.restart_reasons.join(", ")
         ),
         _ => format!(
-            "{name} still needs a restart. Run {} once the other members serve",
+            "{name} still needs a restart. Run {} when the other members are healthy",
             situation.command("apply", "")
         ),
     })
@@ -130,8 +136,8 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
 /// Returns the finding that no member serves, with its remedy.
 pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
     if situation.world.serving_views().next().is_some() {
-        return "the cluster serves, and ssh reaches no machine whose member does. Check that ssh reaches the addresses in cluster.env \
-                as its SSH_USER"
+        return "the cluster has a quorum, but the hosts of all healthy members are unreachable over SSH. \
+             Check that you can log in to the addresses in cluster.env as the SSH_USER of that file"
             .to_owned();
     }
     // A recovery would stop a cluster that may be healthy, and could lose writes.
@@ -144,9 +150,11 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
     }
     if situation.asked().next().is_none() {
         return format!(
-            "no machine can be asked, so the state of the cluster is unknown. Check that ssh reaches the addresses in cluster.env as \
-             its SSH_USER. If the members have changed, run {}. If their disks have new addresses, see \
-             docs/recovery.md#the-machines-have-new-addresses. If all machines are lost, see docs/recovery.md#restore-on-new-machines",
+            "no host is reachable over SSH, so the state of the cluster is unknown. Check that you can log \
+             in to the addresses in cluster.env as the SSH_USER of that file. If the members have changed, \
+             run {}. If their disks have new addresses, see \
+             docs/recovery.md#the-machines-have-new-addresses. If all hosts are lost, see \
+             docs/recovery.md#restore-on-new-machines",
             situation.command("pull", "ADDRESS")
         );
     }
@@ -154,7 +162,7 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
         return cause.clone();
     }
     let remedy = match situation.goal.recovery {
-        Some(_) => "delete unfinished.json in the directory, and run the command again".to_owned(),
+        Some(_) => "delete unfinished.json in the cluster directory, and run the command again".to_owned(),
         None => format!("run {}", situation.command("recover", "")),
     };
     let first_advice = restart_of_hung(situation)
@@ -163,7 +171,7 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
         .map(|advice| advice + ". ")
         .unwrap_or_default();
     format!(
-        "no member serves: {}. {first_advice}If half of the voters or more are lost for good, {remedy}",
+        "no member is healthy: {}. {first_advice}If at least half of the voters are permanently lost, {remedy}",
         describe_non_serving(situation)
     )
 }
@@ -176,7 +184,7 @@ fn return_of_leaver(situation: &Situation<'_>) -> Option<String> {
     };
     let name = &situation.asked().find(is_leaver)?.machine.name;
     Some(format!(
-        "{name} still has its data, so first take it back with {}",
+        "{name} still has its data, so first add it back with {}",
         situation.command("add", &format!("{name}=ADDRESS"))
     ))
 }
@@ -193,7 +201,8 @@ fn return_of_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
     };
     let name = view.members.iter().find(is_unlisted)?.label();
     Some(format!(
-        "The cluster also has the voter {name}, which the directory lacks. If you have interrupted its removal, first take it back with {}",
+        "The cluster also has the voter {name}, which is missing from the cluster directory. If its removal \
+         was interrupted, first add it back with {}",
         situation.command("add", &format!("{name}=ADDRESS"))
     ))
 }
@@ -207,7 +216,7 @@ pub(super) fn restart_of_hung(situation: &Situation<'_>) -> Option<String> {
     let names: Vec<_> = hung_machines.map(|asked| asked.machine.name.as_str()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "First restart what does not respond, with {}",
+            "First restart the unresponsive members with {}",
             restart_command(situation, &names)
         )
     })
@@ -236,7 +245,7 @@ pub(super) fn halted_rollout(
 ) -> String {
     let finding = match &machine.reach {
         Reach::Asked(host) => state(host),
-        Reach::Unreachable(cause) | Reach::Foreign(cause) => format!("cannot be asked ({cause})"),
+        Reach::Unreachable(cause) | Reach::Foreign(cause) => format!("is unreachable over SSH ({cause})"),
     };
     let names: Vec<_> = remaining
         .iter()
@@ -244,11 +253,11 @@ pub(super) fn halted_rollout(
         .collect();
     let advice = match rejects_workstation(situation, machine) {
         true => REJECTION_REMEDY,
-        false => "Find the cause with 'journalctl -u kelson' on its machine, correct it",
+        false => "Find the cause with 'journalctl -u kelson' on its host, correct it",
     };
     format!(
-        "{} was healthy when this command began, and now {finding}. The other members could fail in the same way, so these were not \
-         restarted: {}. {advice}, and run the command again",
+        "{} was healthy when this command began, but now {finding}. The other members could fail in the same \
+         way, so these were not restarted: {}. {advice}, and run the command again",
         machine.name,
         names.join(", ")
     )
@@ -270,7 +279,7 @@ pub(super) fn describe_non_serving(situation: &Situation<'_>) -> String {
         Reach::Asked(host) if host.is_serving() || is_outside(machine) => None,
         Reach::Asked(host) => Some(format!("{} {}", machine.name, state(host))),
         Reach::Unreachable(cause) | Reach::Foreign(cause) => {
-            Some(format!("{} cannot be asked ({cause})", machine.name))
+            Some(format!("{} is unreachable over SSH ({cause})", machine.name))
         }
     };
     let descriptions: Vec<_> = situation.world.machines.iter().filter_map(describe).collect();
@@ -288,7 +297,8 @@ pub(super) fn remedy(situation: &Situation<'_>) -> String {
     let is_absent = |machine: &&Machine| {
         matches!(machine.intent, Intent::Keep | Intent::Skip) && machine.serving_view().is_none()
     };
-    let repair = restart_of_hung(situation).unwrap_or_else(|| "Repair that first".to_owned());
+    let repair =
+        restart_of_hung(situation).unwrap_or_else(|| "Repair the unhealthy members first".to_owned());
     match situation.world.machines.iter().find(is_absent) {
         Some(machine) if rejects_workstation(situation, machine) => REJECTION_REMEDY.to_owned(),
         Some(machine) => format!(
@@ -302,8 +312,8 @@ pub(super) fn remedy(situation: &Situation<'_>) -> String {
 /// Returns the wait for a member to serve.
 pub(super) fn wait_for(asked: Asked<'_>) -> Next {
     Next::Wait(match &asked.host.condition {
-        Condition::Idle(cause) => format!("{} to serve ({cause})", asked.machine.name),
-        _ => format!("{} to serve", asked.machine.name),
+        Condition::Idle(cause) => format!("{} to become healthy ({cause})", asked.machine.name),
+        _ => format!("{} to become healthy", asked.machine.name),
     })
 }
 
@@ -313,8 +323,8 @@ fn state(host: &Host) -> String {
         (Some(failure), _) => failure.clone(),
         (None, Condition::Stopped) if host.data == Data::None => "has no data".to_owned(),
         (None, Condition::Stopped) => "is stopped".to_owned(),
-        (None, Condition::Serving) => "serves".to_owned(),
-        (None, Condition::Idle(cause)) => format!("does not serve ({cause})"),
-        (None, Condition::Unknown(cause)) => format!("runs, but does not respond ({cause})"),
+        (None, Condition::Serving) => "is healthy".to_owned(),
+        (None, Condition::Idle(cause)) => format!("is unhealthy ({cause})"),
+        (None, Condition::Unknown(cause)) => format!("is running, but does not respond ({cause})"),
     }
 }

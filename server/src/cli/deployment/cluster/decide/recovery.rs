@@ -18,7 +18,10 @@ use crate::cli::deployment::cluster::world::{
 pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
     situation.pending_recovery()?;
     situation.world.serving_views().find_map(|view| {
-        let voters = view.members.iter().filter(|entry| entry.suffrage == Suffrage::Voter);
+        let voters = view
+            .members
+            .iter()
+            .filter(|entry| entry.suffrage == Suffrage::Voter);
         let keeps_running = |entry: &&Entry| {
             let is_up = entry.is_connected || entry.id == view.identity.member_id;
             is_up && !situation.asked().any(|asked| runs(asked, view, entry))
@@ -26,8 +29,9 @@ pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
         let names: Vec<_> = voters.clone().filter(keeps_running).map(Entry::label).collect();
         (names.len() >= majority(voters.count())).then(|| {
             format!(
-                "the cluster has a quorum of members that serve and that this command cannot stop ({}), so it would leave two \
-                 clusters. Make their machines reachable by ssh, and do not leave them out. If the directory lacks them, first run {}",
+                "the cluster has a quorum of healthy members that this command cannot stop ({}), so a \
+                 recovery would result in two clusters. Restore SSH access to their hosts, and do not name \
+                 them in --without. If they are missing from the cluster directory, first run {}",
                 names.join(", "),
                 situation.command("pull", "")
             )
@@ -76,7 +80,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
         return None;
     }
     let cleanup_advice = match situation.run_state.survivor {
-        Some(_) => ". Before any other command, delete unfinished.json in the directory",
+        Some(_) => ". Before any other command, delete unfinished.json in the cluster directory",
         None => "",
     };
     let quorum = majority(voter_count(situation) + uncounted_members(situation));
@@ -98,7 +102,8 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     } else if surviving_voters.len() >= quorum {
         // A quorum elects a leader with every acknowledged write, which a forced start cannot guarantee.
         Some(format!(
-            "{} have their data and are a quorum, which loses nothing. {}. If the data of one is corrupt, add --without NAME{cleanup_advice}",
+            "{} have their data and are a quorum, so the cluster can resume without data loss. {}. If the \
+             data of a member is corrupt, add --without NAME{cleanup_advice}",
             names(&surviving_voters).join(", "),
             outcome::restart_of_hung(situation).unwrap_or_else(|| format!(
                 "Start them with {}, and repair the network between them",
@@ -108,18 +113,21 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     } else if possibly_serving(situation) >= quorum {
         // The members may refuse only this program, for example because its certificate has expired.
         Some(format!(
-            "a quorum runs, and may be serving: {}",
+            "a quorum of members is running, and may be serving clients: {}",
             outcome::describe_non_serving(situation)
         ))
     } else if survivors(situation).next().is_none() {
         let caution = match situation.asked().any(|asked| asked.host.data == Data::Incomplete) {
             true => {
-                " that can be forced. If one has etcd's files, first see docs/migration.md#a-machine-is-lost"
+                " that can be forced. If a host has etcd's files, first see docs/migration.md#a-machine-is-lost"
             }
-            false => ". If a member has moved, first see docs/recovery.md#the-directory-is-lost-or-outdated",
+            false => {
+                ". If a member's address has changed, first see \
+                 docs/recovery.md#the-directory-is-lost-or-outdated"
+            }
         };
         Some(format!(
-            "no machine has a member's data{caution}. Run {}",
+            "no host has a member's data{caution}. Run {}",
             situation.command("restore", "FILE")
         ))
     } else {
@@ -185,9 +193,10 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
         machines.any(|(other, machine)| other != index && machine.serving_view().is_some());
     (is_quorum || another_member_serves).then(|| {
         format!(
-            "the old cluster has a quorum again ({others}), and may have acknowledged writes that {name} lacks. To keep that \
-             cluster, let only its members run, as in docs/recovery.md#give-up-a-recovery, and then run {}. To give \
-             it up for the data of {name}, stop its members, and add --without {others}",
+            "the old cluster has a quorum again ({others}), and may have acknowledged writes that {name} \
+             does not have. To keep the old cluster, run only its members, as described in \
+             docs/recovery.md#give-up-a-recovery, and then run {}. To discard those writes and continue from \
+             the data of {name}, stop the members of the old cluster, and add --without {others}",
             situation.command("replace", &survivor.name),
             name = survivor.name,
             others = names(&returned_voters).join(",")
@@ -334,7 +343,8 @@ fn force(situation: &Situation<'_>, survivor: Asked<'_>) -> Next {
     }
     match (&survivor.host.failure, situation.run_state.forced) {
         (Some(failure), _) => Next::Refuse(format!(
-            "the survivor {name} {failure}. Correct the cause, and run the command again. To force another, add --without {name}"
+            "the survivor {name} {failure}. Correct the cause, and run the command again. To recover from \
+             another member, add --without {name}"
         )),
         (None, Some(_)) => outcome::wait_for(survivor),
         // An interrupted run has forced the survivor. Choosing another would lose the writes since then.

@@ -102,12 +102,12 @@ pub(super) fn of_serving(situation: &Situation<'_>) -> Option<Next> {
     (!situation.changes_members()).then(|| {
         let without_restart = match situation.goal.restarts {
             Restarts::StoppedOrChanged => {
-                ". Meanwhile, ./push delivers certificates and revocations without a restart"
+                ". Meanwhile, ./push deploys certificates and revocations without a restart"
             }
             _ => "",
         };
         Next::Refuse(format!(
-            "{} needs a restart, which could take the quorum away: {}. {}{without_restart}",
+            "{} needs a restart, but the cluster could lose its quorum: {}. {}{without_restart}",
             first.machine.name,
             outcome::describe_non_serving(situation),
             outcome::remedy(situation)

@@ -79,12 +79,13 @@ impl Credentials {
             .and_then(|pair| Certificate::first_in(&std::fs::read(&pair.certificate).ok()?));
 
         let mut remedy = format!(
-            "Set ETCDCTL_CERT and ETCDCTL_KEY to a valid one of root, and run 'kelson cluster pull {path}'"
+            "Set ETCDCTL_CERT and ETCDCTL_KEY to a valid certificate and key of the root user, and run \
+             'kelson cluster pull {path}'"
         );
         // This fails for a cluster whose CAs are not Kelson's own.
         let has_expired_ca = Rotation::has_expired_ca(directory);
         if has_expired_ca.is_ok() {
-            remedy += &format!(". If none is left, 'kelson cluster rotate-ca {path}' issues one");
+            remedy += &format!(". If you have none, 'kelson cluster rotate-ca {path}' issues one");
         }
         let lockout = match &certificate {
             _ if !requires_certificate => None,
@@ -92,11 +93,11 @@ impl Credentials {
                 "a CA has expired, so the members refuse new connections. First run 'kelson cluster rotate-ca {path} --force'"
             )),
             Some(certificate) if certificate.has_expired() => Some(format!(
-                "the members refuse {}, because it has expired. {remedy}",
+                "the members reject {}, because it has expired. {remedy}",
                 files.certificate_file
             )),
             _ => missing_file.as_ref().map(|file| {
-                format!("the members require a client certificate, and {file} does not exist. {remedy}")
+                format!("the members require a client certificate, but {file} does not exist. {remedy}")
             }),
         };
         Ok(Self {

@@ -1,4 +1,5 @@
-//! [`DesiredMember`]: one member's files and settings, validated by the code with which that member will read them.
+//! [`DesiredMember`]: one member's files and settings, validated by the code with which that member will read
+//! them.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -324,7 +325,7 @@ pub(crate) fn checked_address(address: &str) -> anyhow::Result<String> {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte));
     match is_safe_for_ssh && !address.is_empty() {
         true => Ok(address),
-        false => Err(anyhow!("{address:?} is not an address for ssh")),
+        false => Err(anyhow!("{address:?} is not a valid SSH address")),
     }
 }
 
@@ -352,10 +353,10 @@ fn unknown_variable(name: &str) -> String {
     let flag = name.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
     match suggest::closest(&flag, &known) {
         Some(flag) => format!(
-            "{name} is no setting; did you mean ETCD_{}?",
+            "{name} is not a setting; did you mean ETCD_{}?",
             flag.to_uppercase().replace('-', "_")
         ),
-        None => format!("{name} is no setting; see 'kelson help flags'"),
+        None => format!("{name} is not a setting; see 'kelson help flags'"),
     }
 }
 
@@ -409,7 +410,7 @@ fn absolute(path: &Path) -> anyhow::Result<String> {
     {
         Some(text) if text.starts_with('/') => Ok(text.to_owned()),
         _ => Err(anyhow!(
-            "{} must be an absolute path of letters, digits and the signs / - _ . + @",
+            "{} must be an absolute path of letters, digits and the characters / - _ . + @",
             path.display()
         )),
     }

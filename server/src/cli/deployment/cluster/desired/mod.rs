@@ -219,7 +219,7 @@ fn check_workstation_keys(
         for (location, member) in locations.iter().zip(members) {
             if let Some((file, _)) = member.files.iter().find(|(_, contents)| holds_key(contents)) {
                 let file = directory.show(&format!("{}/{file}", location.path));
-                bail!("{file} holds {key}, which must never reach a machine; delete that copy");
+                bail!("{file} holds {key}, which must never be deployed to a host; delete that copy");
             }
         }
     }

@@ -48,7 +48,8 @@ pub(crate) struct Record {
     /// empty for a machine without data. Release 0.8.0 does not write it.
     #[serde(default)]
     pub former_data: BTreeMap<String, String>,
-    /// Set for `adopt` and `leave`, which use no other field. Earlier releases read and write it as `transfer`.
+    /// Set for `adopt` and `leave`, which use no other field. Earlier releases read and write it as
+    /// `transfer`.
     #[serde(rename = "transfer", default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<MigrationRecord>,
 }
@@ -246,12 +247,12 @@ impl Record {
         match world.serving_views().next() {
             Some(_) if is_given_up || own_machines.any(|machine| machine.serving_view().is_some()) => Ok(()),
             Some(_) => Err(anyhow!(
-                "an interrupted 'kelson cluster recover' may have forced a cluster on {survivor}, and the old cluster serves again. \
-                 First run 'kelson cluster replace {directory} {survivor}'"
+                "an interrupted 'kelson cluster recover' may have forced a cluster on {survivor}, and the \
+                 old cluster has a quorum again. First run 'kelson cluster replace {directory} {survivor}'"
             )),
             None => Err(anyhow!(
-                "a 'kelson cluster recover' is unfinished. Run that command again. To go back to the old data instead, see \
-                 docs/recovery.md#give-up-a-recovery"
+                "a 'kelson cluster recover' is unfinished. Run that command again. To roll back to the old \
+                 data instead, see docs/recovery.md#give-up-a-recovery"
             )),
         }
     }

@@ -31,11 +31,25 @@ pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
     let mut texts = Vec::new();
     for Site { name, state, .. } in &fleet.sites {
         match state {
-            Ok(State { status: Err(cause), running: Some(_), .. }) => texts.push((
+            Ok(State {
+                status: Err(cause),
+                running: Some(_),
+                ..
+            }) => texts.push((
                 name.clone(),
-                format!("etcd completes no read ({cause}). If it serves, set ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY, or ETCDCTL_USER, to root's."),
+                format!(
+                    "a read from etcd failed ({cause}). If etcd is healthy, set ETCDCTL_CACERT, \
+                     ETCDCTL_CERT and ETCDCTL_KEY, or ETCDCTL_USER, to the credentials of its root user."
+                ),
             )),
-            Ok(State { status: Ok(status), .. }) => findings.warnings.extend(status.alarms.iter().map(|alarm| format!("{name} reports {}.", alarm.trim()))),
+            Ok(State {
+                status: Ok(status), ..
+            }) => findings.warnings.extend(
+                status
+                    .alarms
+                    .iter()
+                    .map(|alarm| format!("{name} reports {}.", alarm.trim())),
+            ),
             _ => {}
         }
     }
@@ -48,14 +62,17 @@ pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
         .len()
         > 1
     {
-        findings.problem("The machines have the data of different clusters.");
+        findings.problem("The hosts have the data of different clusters.");
     }
     if fleet.has_static_pods()
         && fleet
             .states()
             .any(|state| matches!(state.manager, Manager::Unit(_)))
     {
-        findings.problem("Some members are static pods, and others are systemd's. Move such a cluster by hand; see docs/migration.md#by-hand.");
+        findings.problem(
+            "Some members are static pods, and others run under systemd. Migrate such a cluster \
+             by hand; see docs/migration.md#by-hand.",
+        );
     }
     if !fleet.world().serving(Server::Etcd).is_empty() {
         match hashes::of_etcd(fleet) {
@@ -87,7 +104,10 @@ pub(crate) fn of_leave(fleet: &mut Fleet, image: Option<String>) -> Report {
             true => report.findings.problem(format!(
                 "{text} First replace the member; see docs/recovery.md#replace-a-member."
             )),
-            false => report.findings.warnings.push(format!("{text} It stays behind.")),
+            false => report
+                .findings
+                .warnings
+                .push(format!("{text} This member is not rolled back.")),
         }
     }
     for Site { address, state, .. } in &fleet.strays {
@@ -177,7 +197,7 @@ pub(crate) fn states(fleet: &Fleet) -> Vec<String> {
 
 fn describe(state: &State) -> String {
     let Some(server) = state.in_charge else {
-        return "stopped on the way between etcd and Kelson".to_owned();
+        return "stopped in the middle of a migration or rollback".to_owned();
     };
     let place = match (&state.manager, server) {
         (Manager::StaticPod(_), _) => "a static pod".to_owned(),

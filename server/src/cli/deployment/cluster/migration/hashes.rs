@@ -46,7 +46,7 @@ pub(super) fn of_etcd(fleet: &mut Fleet) -> anyhow::Result<Option<Hash>> {
     }
     let (hashes, failures): (Vec<_>, Vec<_>) = answers.into_inner().into_iter().partition(Result::is_ok);
     if let (true, Some(Err(cause))) = (hashes.is_empty(), failures.into_iter().next()) {
-        bail!("no member gives its hash ({cause:#}). The credentials must be root's");
+        bail!("no member returned its hash ({cause:#}). The credentials must be those of the root user");
     }
     let hashes: Vec<_> = hashes.into_iter().flatten().collect();
     let is_confirmed = |hash: &&Hash| hashes.iter().filter(|other| other == hash).count() > 1;

@@ -55,7 +55,8 @@ impl Outage {
     pub(crate) fn announce(&self, findings: &mut Findings) -> Vec<String> {
         let seconds = self.length.as_secs();
         let mut lines = vec![format!(
-            "Clients will wait for about {seconds} s. If this command is interrupted then, the cluster can stay down until you run it again."
+            "Clients will wait for about {seconds} s. If this command is interrupted during that time, the \
+             cluster can stay down until you run it again."
         )];
         if self.restarts_api_servers {
             lines.push(

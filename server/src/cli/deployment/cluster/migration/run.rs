@@ -170,7 +170,7 @@ impl Migration {
             results.iter().all(Result::is_ok)
         };
         if !machines.is_empty() && !machines.iter().any(is_cleared) {
-            announce("warning: etcd has left an alarm, which blocks writes. Run 'kelson alarm disarm'.");
+            announce("warning: etcd left an alarm, which blocks writes. Run 'kelson alarm disarm'.");
         }
     }
 
@@ -189,7 +189,7 @@ impl Migration {
                     self.show_logs(&world);
                     self.memory.turn();
                     announce(&format!(
-                        "==> Go back to {}, because {cause}.",
+                        "==> Roll back to {}, because {cause}.",
                         self.memory.goal.name()
                     ));
                     self.cause_of_turn = Some(cause);
@@ -220,7 +220,7 @@ impl Migration {
         let names = world.names(machines);
         match since {
             None => {
-                announce(&format!("Waiting for {names} to serve."));
+                announce(&format!("Waiting for {names} to become healthy."));
                 *since = Some((now, now));
             }
             Some((began, reminded_at)) if now >= *reminded_at + REMINDER_INTERVAL => {
@@ -229,7 +229,8 @@ impl Migration {
                     .filter_map(|index| world.machines[*index].state.as_ref().ok());
                 let mebibytes = states.map(|state| state.io_bytes >> 20).max().unwrap_or_default();
                 announce(&format!(
-                    "Waiting for {names} to serve, for {} s so far. The busiest has read and written {mebibytes} MiB.",
+                    "Waiting for {names} to become healthy, for {} s so far. The busiest member has read and \
+                     written {mebibytes} MiB.",
                     (now - *began).as_secs()
                 ));
                 *reminded_at = now;
@@ -280,7 +281,7 @@ impl Migration {
         for (machine, result) in machines.iter().zip(results) {
             if let Ok(Outcome::Log(Log::EndsAt(term, index))) = result {
                 announce(&format!(
-                    "    That of {} ends in term {term}, at index {index}.",
+                    "    The log of {} ends at term {term}, index {index}.",
                     world.machines[*machine].name
                 ));
             }
@@ -300,12 +301,12 @@ impl Migration {
     fn describe(&self, step: Step, names: &str) -> Option<String> {
         Some(match step {
             Step::Backup => format!(
-                "Write the directory, and save a snapshot as {}.",
+                "Write the cluster directory, and save a snapshot as {}.",
                 self.beginning.as_ref()?.snapshot.display()
             ),
             Step::Prepare => format!("Install Kelson beside etcd on {names}."),
             Step::Shadow => return None,
-            Step::Check => "Check again, and note etcd's hash.".to_owned(),
+            Step::Check => "Repeat the checks, and record etcd's hash.".to_owned(),
             Step::Switch if self.beginning.is_some() && !self.memory.has_turned => {
                 format!("Stop etcd and start Kelson on {names}.")
             }
@@ -316,9 +317,9 @@ impl Migration {
             ),
             Step::Halt => format!("Stop and disable the members of {names}."),
             Step::Examine => format!("Read the logs of {names}."),
-            Step::Convert => format!("Give {names} their data in etcd's format."),
+            Step::Convert => format!("Convert the data of {names} to etcd's format."),
             Step::Export => format!("Export the data of {names}, whose log is the newest."),
-            Step::ConvertFromExport => format!("Give {names} that data in etcd's format."),
+            Step::ConvertFromExport => format!("Convert the exported data to etcd's format on {names}."),
             Step::StartEtcd => format!("Start etcd on {names}."),
             Step::TryWrite => format!("Check that etcd accepts writes on {names}."),
             Step::StopMismatched => {
@@ -376,7 +377,7 @@ impl Migration {
     fn beginning(&mut self) -> anyhow::Result<&mut Beginning> {
         self.beginning
             .as_mut()
-            .ok_or_else(|| anyhow!("the cluster has changed since the plan. Run the command again"))
+            .ok_or_else(|| anyhow!("the cluster changed after the plan was made. Run the command again"))
     }
 
     fn back_up(&mut self) -> anyhow::Result<()> {
@@ -437,12 +438,12 @@ impl Migration {
         // it.
         for site in self.fleet.sites.iter_mut().filter(|site| site.is_voter) {
             announce(&format!(
-                "==> Convert a copy of the data on {}, while etcd serves.",
+                "==> Convert a copy of the data on {}, while etcd keeps serving.",
                 site.name
             ));
             let shadow = site.agent()?.start_shadow();
             self.shadows
-                .push(shadow.map_err(|cause| anyhow!("the shadow on {} has failed: {cause:#}", site.name))?);
+                .push(shadow.map_err(|cause| anyhow!("'kelson shadow' failed on {}: {cause:#}", site.name))?);
         }
         Ok(())
     }
@@ -462,7 +463,7 @@ impl Migration {
             .map(|(index, survey)| (index, survey.settings))
             .collect();
         if settings != self.beginning()?.settings {
-            bail!("etcd's settings have changed since the plan. Run the command again");
+            bail!("etcd's settings changed after the plan was made. Run the command again");
         }
         let cluster_id = self.fleet.states().find_map(|state| Some(state.data?.cluster_id));
         self.reference = cluster_id.zip(report.hash);

@@ -193,18 +193,18 @@ impl Differences<'_> {
             let remedy = match facts.data {
                 Data::None => "Use the address by which the members reach each other".to_owned(),
                 _ => format!(
-                    "If it has a new one, run 'kelson cluster replace {directory} {name}=ADDRESS'. Without a quorum, run 'kelson \
-                     cluster recover {directory} {name}=ADDRESS', and name each member that has moved",
+                    "If the host has a new address, run 'kelson cluster replace {directory} {name}=ADDRESS'. \
+                     Without a quorum, run 'kelson cluster recover {directory} {name}=ADDRESS', and name \
+                     each member whose address has changed",
                     name = member.name
                 ),
             };
-            Some(format!(
-                "its machine does not have the address {address}. {remedy}"
-            ))
+            Some(format!("its host does not have the address {address}. {remedy}"))
         } else if replaces_packaged_binary {
             // The package manager would later overwrite the new binary, possibly with an older release.
             Some(format!(
-                "{} belongs to a package. Upgrade the package on each machine, and run 'kelson cluster apply'",
+                "{} belongs to a package. Upgrade the package on each host, and run 'kelson cluster restart \
+                 {directory}'",
                 facts.binary
             ))
         } else if let Some(cause) = validity::obstacle_to_delivery(member, facts, directory) {
@@ -213,7 +213,8 @@ impl Differences<'_> {
             // After a restart, the member would find the new directory empty.
             let name = changed_directories.next().filter(|_| facts.is_running)?;
             Some(format!(
-                "{name} has changed, and no command moves data. Stop the member, move its files, and run the command again"
+                "{name} has changed, but this command does not move data. Stop the member, move its files, \
+                 and run the command again"
             ))
         }
     }

@@ -158,7 +158,7 @@ impl Health {
     }
 }
 
-fn entry(member: &report::DesiredMember) -> Entry {
+fn entry(member: &report::Member) -> Entry {
     Entry {
         id: member.id.clone(),
         name: member.name.clone(),

@@ -140,7 +140,7 @@ pub(super) fn undone_change(
             && comparison.replaces_unread_files()
         {
             change.get_or_insert(format!(
-                "it has never had the files of the machine of {}",
+                "it has never pulled the files from the host of {}",
                 site.wanted.name
             ));
         }

@@ -31,7 +31,7 @@ pub(super) fn foreign(
     own_clusters: &BTreeSet<String>,
     directory: &str,
 ) -> Option<String> {
-    const SET_ASIDE: &str = "set that data aside as in docs/production.md#start-over";
+    const SET_ASIDE: &str = "move that data aside as described in docs/production.md#start-over";
     let address = &member.address;
     if facts.is_static_pod {
         return Some(format!(
@@ -40,8 +40,8 @@ pub(super) fn foreign(
     }
     if facts.is_etcds {
         return Some(format!(
-            "etcd is in charge of {address}. To move its cluster to Kelson, run 'kelson cluster adopt {directory}'. If the other members \
-             run Kelson, see docs/migration.md#a-member-stays-behind"
+            "{address} is set up to run etcd. To migrate its cluster to Kelson, run 'kelson cluster adopt \
+             {directory}'. If the other members run Kelson, see docs/migration.md#a-member-stays-behind"
         ));
     }
     if !facts.is_running && facts.data == Data::None && !facts.has_data_elsewhere {
@@ -53,21 +53,23 @@ pub(super) fn foreign(
     if has_own_settings(member, facts) {
         let name = facts.setting("ETCD_NAME").filter(|name| *name != member.name)?;
         Some(format!(
-            "{address} has the data of the member {name}. Check the address. If {name} has come there with its disk, run 'kelson \
-             cluster recover {directory} {name}={address}', and name the other members that have moved in the same way. If the \
-             cluster serves without that machine, {SET_ASIDE}"
+            "{address} has the data of the member {name}. Check the address. If the disk of {name} was moved \
+             to that address, run 'kelson cluster recover {directory} {name}={address}', and name every \
+             other member whose address has changed. If the cluster is healthy without that host, {SET_ASIDE}"
         ))
     } else if has_own_data {
         None
     } else if facts.is_running {
         Some(format!(
-            "Kelson already runs on {address}, with the settings of another cluster. Check the address. To manage that cluster, run \
-             'kelson cluster pull NEW_DIRECTORY {address}'. To give the machine to this cluster, {SET_ASIDE}"
+            "Kelson already runs on {address}, with the settings of another cluster. Check the address. To \
+             manage that cluster, run 'kelson cluster pull NEW_DIRECTORY {address}'. To reuse the host for \
+             this cluster, {SET_ASIDE}"
         ))
     } else if member.files.contains_key(ETCD_UNIT_FILE) && facts.data == Data::Incomplete {
         Some(format!(
-            "{address} has files in {} that are not this member's. Check the address. If a playbook has started a new etcd there, \
-             stop that etcd and set its files aside as in docs/migration.md#a-machine-is-rebuilt",
+            "{address} has files in {} that are not this member's. Check the address. If a playbook started \
+             a new etcd there, stop that etcd and move its files aside as described in \
+             docs/migration.md#a-machine-is-rebuilt",
             member.data_dir
         ))
     } else {

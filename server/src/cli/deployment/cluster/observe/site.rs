@@ -308,7 +308,7 @@ impl Site {
         if let (None, Some(failure)) = (&self.failure, self.progress.failure()) {
             let symptom = match failure {
                 Failure::Exit => "has exited".to_owned(),
-                Failure::Stuck => format!("has not come to serve ({})", self.health.cause()),
+                Failure::Stuck => format!("has not become healthy ({})", self.health.cause()),
             };
             let remote = self.remote.as_mut().map_err(|cause| cause.clone())?;
             self.failure = Some(match remote.last_log_line(&self.member) {

@@ -17,8 +17,8 @@ pub(super) fn obstacle(member: &DesiredMember, facts: &Facts, directory: &str) -
 fn ignored_settings(facts: &Facts) -> Option<String> {
     facts.ignores_settings.then(|| {
         format!(
-            "its unit does not read {CONFIG_DIRECTORY}/kelson.env. Add that file as an EnvironmentFile= with 'systemctl edit kelson' on \
-             its machine"
+            "its unit does not read {CONFIG_DIRECTORY}/kelson.env. Add that file as an EnvironmentFile= with \
+             'systemctl edit kelson' on its host"
         )
     })
 }
@@ -36,8 +36,9 @@ fn missing_files(member: &DesiredMember, facts: &Facts, directory: &str) -> Opti
     }
     let DesiredMember { name, peer_urls, .. } = member;
     let mut text = format!(
-        "its settings name {}, which neither the directory nor its machine has. Put a file below {CONFIG_DIRECTORY} into \
-         {directory}/{name}, and any other onto the machine, where the service's user must be able to read it",
+        "its settings name {}, which neither the cluster directory nor its host has. If a file belongs below \
+         {CONFIG_DIRECTORY}, put it into {directory}/{name}. Put any other file on the host, where the \
+         service's user must be able to read it",
         paths.join(", ")
     );
     if member
@@ -64,7 +65,7 @@ fn taken_port(member: &DesiredMember, facts: &Facts) -> Option<String> {
         false => "docs/migration.md",
     };
     Some(format!(
-        "another program listens on {address}, and 'ss -ltnp' on that machine names it. If that is etcd, see {page}, \
-         which keeps its data. Otherwise use other machines or ports"
+        "another program listens on {address}, and 'ss -ltnp' on that host shows which one. If it is etcd, \
+         see {page} for how to keep its data. Otherwise use other hosts or ports"
     ))
 }

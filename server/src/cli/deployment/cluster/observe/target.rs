@@ -51,8 +51,8 @@ pub(super) fn of(
             .text()
             .into(),
     );
-    let context =
-        "the settings on its machine are invalid. 'kelson cluster apply' gives it those of the directory";
+    let context = "the settings on its host are invalid. 'kelson cluster apply' replaces them with the settings in the \
+         cluster directory";
     let member = wanted.with_files(&files, &facts.unit).context(context)?;
     // A file that the machine has lost is no setting that could be kept. That includes a file without which
     // the member would still start, such as the credentials of its bucket.

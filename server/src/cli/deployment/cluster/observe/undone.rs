@@ -34,12 +34,12 @@ impl Comparison<'_> {
         let missed = self.wanted.log().missed(&self.facts.trust_log);
         if let Some(change) = missed.changes().rfind(|change| self.would_undo(*change, scope)) {
             return Some(format!(
-                "it lacks a change that {name} has had ({})",
+                "it is missing a change that was deployed to {name} ({})",
                 describe(change)
             ));
         }
         if self.lacks_newest_key(scope) {
-            return Some(format!("it lacks the newest data key of {name}"));
+            return Some(format!("it is missing the newest data key of {name}"));
         }
         let client = self.incompletely_revoked_client(scope)?;
         Some(format!(

@@ -24,7 +24,7 @@ pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, direct
             None
         } else if now < delivered.start() {
             Some(not_valid_yet(
-                &format!("the directory's {path}"),
+                &format!("the cluster directory's {path}"),
                 delivered.start(),
                 facts,
                 directory,
@@ -32,8 +32,8 @@ pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, direct
         } else if delivered.expiry() <= now {
             // No log shows a renewal by release 0.8.0 or by another CA.
             Some(format!(
-                "its machine has a valid {path}, and the directory's has expired. {}Run 'kelson cluster pull {directory}', and then \
-                 this command again",
+                "its host has a valid {path}, but the copy in the cluster directory has expired. {}Run \
+                 'kelson cluster pull {directory}', and then run this command again",
                 wrong_clock(facts)
                     .map(|finding| finding + ". ")
                     .unwrap_or_default()
@@ -41,9 +41,9 @@ pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, direct
         } else {
             undoes_logged_renewal(member, &delivered, &installed).then(|| {
                 format!(
-                    "the directory's {path} is older than the renewal that trust.log records and that its machine has. A git merge \
-                     has this effect. Regenerate the file with 'kelson certs renew {directory}', or take the machine's with 'kelson \
-                     cluster pull {directory}'"
+                    "the cluster directory's {path} is older than the renewal that trust.log records and \
+                     that its host has. A git merge can cause this. Regenerate the file with 'kelson certs \
+                     renew {directory}', or fetch the host's copy with 'kelson cluster pull {directory}'"
                 )
             })
         }
@@ -109,8 +109,8 @@ pub(super) fn not_valid_yet(subject: &str, start: OffsetDateTime, facts: &Facts,
         "The clock of the workstation that issued it was probably ahead. Correct that clock".to_owned()
     });
     format!(
-        "{subject} is not valid before {}, and the time on the member's machine is {}. {cause}. Then issue each certificate with a \
-         wrong date again, for example with 'kelson certs renew {directory}'",
+        "{subject} is not valid before {}, and the time on the member's host is {}. {cause}. Then issue each \
+         certificate with a wrong date again, for example with 'kelson certs renew {directory}'",
         format_time(start),
         format_time(facts.now())
     )
@@ -121,7 +121,7 @@ fn wrong_clock(facts: &Facts) -> Option<String> {
     let skew = certificate::now() - facts.now();
     (skew.abs() >= NOTABLE_SKEW).then(|| {
         format!(
-            "This workstation's clock is {:.0} hours {} that machine's. Correct the clock that is wrong",
+            "This workstation's clock is {:.0} hours {} that host's. Correct the clock that is wrong",
             skew.abs() / Duration::HOUR,
             if skew.is_positive() { "ahead of" } else { "behind" }
         )

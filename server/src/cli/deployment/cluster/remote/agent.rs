@@ -164,7 +164,7 @@ fn receive<T: DeserializeOwned>(
             return serde_json::from_str::<Result<T, String>>(reply)?.map_err(anyhow::Error::msg);
         }
     }
-    bail!("the binary has not replied. --binary must be of the same release as this program")
+    bail!("the kelson binary on the host did not reply. --binary must be of the same release as this program")
 }
 
 /// Reads a file that other threads read too.

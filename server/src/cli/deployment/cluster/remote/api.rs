@@ -104,7 +104,7 @@ impl Api {
             }
         }
         causes.dedup();
-        let cause = causes.join(", and through ssh: ");
+        let cause = causes.join(", and through SSH: ");
         match is_rejected {
             true => (Answer::Rejected(cause), None),
             false => (Answer::Failed(cause), None),
@@ -120,7 +120,7 @@ impl Api {
                 failed_read: report
                     .leader_id()
                     .is_none()
-                    .then(|| "it knows no leader".to_owned()),
+                    .then(|| "it has no leader".to_owned()),
                 report: Box::new(report),
             },
             Ok(Err(error)) => Answer::Failed(format!("{error:#}")),
@@ -130,7 +130,7 @@ impl Api {
                  ETCDCTL_CACERT in cluster.env names)"
             )),
             Err(NoReport::Rejected(cause)) => Answer::Rejected(match &self.missing_file {
-                Some(file) => format!("it needs a client certificate, and {file} does not exist"),
+                Some(file) => format!("it needs a client certificate, but {file} does not exist"),
                 None => cause,
             }),
             Err(NoReport::Failed(cause)) => Answer::Failed(cause),
@@ -147,7 +147,7 @@ impl Api {
             Vec::new(),
         );
         let has_read = matches!(tokio::time::timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(_)));
-        (!has_read).then(|| "it completes no linearizable read".to_owned())
+        (!has_read).then(|| "it cannot complete a linearizable read".to_owned())
     }
 
     /// Has the member at `url` add a member with `peer_urls`.
@@ -197,5 +197,5 @@ impl Api {
 }
 
 fn member_id(digits: &str) -> anyhow::Result<u64> {
-    u64::from_str_radix(digits, 16).map_err(|_| anyhow!("{digits:?} is no member id"))
+    u64::from_str_radix(digits, 16).map_err(|_| anyhow!("{digits:?} is not a member id"))
 }

@@ -283,7 +283,7 @@ impl Remote {
             .join(" ");
         match refusal.trim() {
             "" => Ok(()),
-            cause => Err(anyhow!("its machine refuses to reboot: {cause}")),
+            cause => Err(anyhow!("its host refuses to reboot: {cause}")),
         }
     }
 
@@ -323,7 +323,7 @@ impl Remote {
         let summary = self
             .change(member, &with_settings(member, "print_log_summary"))?
             .join(" ");
-        log_end_in(&summary).with_context(|| format!("'kelson wal-dump' has printed no position: {summary}"))
+        log_end_in(&summary).with_context(|| format!("'kelson wal-dump' printed no log position: {summary}"))
     }
 
     /// Starts the member once with `settings` in place of its `kelson.env`.
@@ -374,7 +374,7 @@ impl Remote {
                 bytes: 0,
             })
             .with_context(error_context)?;
-        let _spinner = progress::spinner("waiting for the machine");
+        let _spinner = progress::spinner("waiting for the host");
         session.finish(Duration::MAX)
     }
 
@@ -403,7 +403,7 @@ impl Remote {
     ) -> anyhow::Result<Session> {
         // Another run may have the lock by now, and both could count this member towards their quorums.
         if self.lock.as_mut().is_some_and(|lock| !lock.is_alive()) {
-            bail!("the ssh session that held its lock has ended");
+            bail!("the SSH session that held the host's lock has ended");
         }
         let [data_dir, wal_dir] = directories.map(shell_word);
         let has_instance = if has_instance { "yes" } else { "" };

@@ -104,7 +104,7 @@ print_block() { # PATH
 
 # Prints a line `NAME VALUE` for each fact that holds. facts.rs describes them.
 print_facts() { # KEY_FILE 'ADDRESS...' FILE...
-  command -v systemctl > /dev/null || fail "it has no systemctl, and 'kelson cluster' needs systemd"
+  command -v systemctl > /dev/null || fail "the host has no systemctl, but 'kelson cluster' needs systemd"
   echo "time $(date +%s)"
   print_service
   print_data
@@ -236,7 +236,7 @@ dial() { # HOST PORT
 take_lock() {
   mkdir -p $CONFIG
   exec 9< $CONFIG
-  flock -x -w 10 9 || fail "another 'kelson cluster' is changing it. Wait until that has ended, or for a minute if its workstation is gone"
+  flock -x -w 10 9 || fail "another 'kelson cluster' command is changing this host. Wait until it ends. If its workstation is gone, the lock expires within a minute"
   flock -s 9
 }
 
@@ -285,11 +285,11 @@ receive_agent() { # BYTES SHA256, and the binary as standard input
 # --- Installing
 
 check_binary() { # FILE SHA256
-  [ "$(sha256sum < "$1")" = "$2  -" ] || fail "the binary has not arrived completely"
+  [ "$(sha256sum < "$1")" = "$2  -" ] || fail "the upload of the binary is incomplete"
   VERSION=$("$1" --version 2>&1 < /dev/null) || true
   case $VERSION in
     *"Kelson Version: "*) ;;
-    *) fail "the binary is not a Kelson that runs on this $(uname -s -m) machine ($(echo "$VERSION" | head -n 1 | cut -c 1-200)). Pass one with --binary" ;;
+    *) fail "the binary is not a build of Kelson that runs on this $(uname -s -m) host ($(echo "$VERSION" | head -n 1 | cut -c 1-200)). Pass a suitable one with --binary" ;;
   esac
 }
 
@@ -436,7 +436,7 @@ prepare_directories() {
 stop() {
   manage stop kelson
   inspect
-  [ -z "$PROCESS" ] || fail "the process $PID has the data open, and systemd does not manage it. End that process"
+  [ -z "$PROCESS" ] || fail "the process $PID has the data open, but systemd does not manage it. Stop that process"
 }
 
 # Prints the name of each unit that a move has blocked. The `kelson-move` of release 0.8.0 and earlier records it nowhere else.

@@ -162,7 +162,7 @@ impl Session {
         loop {
             match self.lines.recv_timeout(silence_max) {
                 Ok(line) if self.has_begun => return Ok((line != END).then_some(line)),
-                Ok(_) if banner_bytes > OUTPUT_BYTES_MAX => bail!("the login prints text without end"),
+                Ok(_) if banner_bytes > OUTPUT_BYTES_MAX => bail!("the login shell prints too much output"),
                 Ok(line) => {
                     self.has_begun = line == BEGIN;
                     banner_bytes += line.len() + 1;
@@ -182,8 +182,8 @@ impl Session {
             .collect();
         match lines[lines.len().saturating_sub(ERROR_LINES_MAX)..].join("; ") {
             cause if !cause.is_empty() => cause.trim_end_matches('.').to_owned(),
-            _ if self.has_begun => "the command has ended early".to_owned(),
-            _ => "the login has not run the command; check the user, which is SSH_USER in cluster.env"
+            _ if self.has_begun => "the remote command ended early".to_owned(),
+            _ => "the SSH login did not run the command; check the user, which is SSH_USER in cluster.env"
                 .to_owned(),
         }
     }

@@ -133,7 +133,8 @@ impl Host {
         };
         if etcd_bytes > quota {
             findings.problem(format!(
-                "etcd's database would have {}, and its quota is {}. Run 'kelson compact', or raise etcd's --quota-backend-bytes.",
+                "etcd's database would take {}, but its quota is {}. Run 'kelson compact', or raise etcd's \
+                 --quota-backend-bytes.",
                 units::bytes(etcd_bytes),
                 units::bytes(quota)
             ));
@@ -149,7 +150,7 @@ impl Host {
         };
         if free_bytes < needed_bytes {
             findings.problem(format!(
-                "{} has {} free, and needs {}.",
+                "{} has {} free, but the conversion needs {}.",
                 self.data_dir.display(),
                 units::bytes(free_bytes),
                 units::bytes(needed_bytes)
@@ -173,7 +174,13 @@ fn check_relocation(service: &Service, findings: &mut Findings) {
             service.kelson_dir.display()
         ));
     }
-    findings.problems.extend(obstacles.problems.iter().map(|obstacle| {
-        format!("{obstacle} The data would move to the user kelson, because a purge of Debian's package deletes /var/lib/etcd. With --in-place it stays, and the package must never be purged.")
-    }));
+    findings
+        .problems
+        .extend(obstacles.problems.iter().map(|obstacle| {
+            format!(
+                "{obstacle} The data would move to the user kelson, because purging Debian's etcd package \
+             deletes /var/lib/etcd. With --in-place the data is not moved, and the package must never be \
+             purged."
+            )
+        }));
 }

@@ -69,8 +69,8 @@ fn without_record(
         }
         Some(etcd_settings) => (etcd_settings.data_dir(), kelson_settings),
         None if is_etcd_in_charge && kelson_settings.variables.is_empty() => bail!(
-            "it runs no etcd as {}.service or as kubeadm's static pod. For another unit, pass --unit. For a container, see \
-             docs/migration.md#by-hand",
+            "it does not run etcd as {}.service or as kubeadm's static pod. For another unit, pass --unit. \
+             For a container, see docs/migration.md#by-hand",
             unit.name
         ),
         None => (kelson_dir, kelson_settings),
@@ -170,7 +170,8 @@ impl Host {
             Unit::blocked_etcd().filter(|moved| moved.name != *name && etcds_settings.is_some())
         {
             bail!(
-                "Kelson has taken over from {}.service here. A machine has only one kelson.service, so {name}.service cannot move too",
+                "{}.service was already migrated to Kelson on this host. A host has only one kelson.service, \
+                 so {name}.service cannot be migrated too",
                 moved.name
             );
         }
@@ -197,8 +198,9 @@ impl Host {
             (Some(settings), _) if is_etcd_in_charge => (settings.data_dir(), settings),
             (_, Some(origin)) => (origin.into(), ServerInvocation::of_environment_file()),
             _ if is_etcd_in_charge && etcd.is_some() && !kelson_unit.is_blocked() => bail!(
-                "the main process of {name}.service is not etcd. The unit may start etcd in a container, or through a script \
-                 without exec. Such an etcd cannot be moved by this command; see docs/migration.md#by-hand"
+                "the main process of {name}.service is not etcd. The unit may start etcd in a container, or \
+                 through a script without exec. This command cannot migrate such an etcd; see \
+                 docs/migration.md#by-hand"
             ),
             _ => without_record(&unit, is_kelson_in_charge, is_etcd_in_charge)?,
         };
@@ -223,7 +225,7 @@ impl Host {
             })
         {
             bail!(
-                "{}.service runs Kelson already. 'kelson-move from-etcd' gives it Kelson's own unit",
+                "{}.service already runs Kelson. 'kelson-move from-etcd' switches the member to Kelson's own unit",
                 service.etcd.name
             );
         }

@@ -118,7 +118,7 @@ impl Host {
         };
         let foreign = self.foreign_directories.as_ref()?;
         Some(format!(
-            "etcd has started on {}, but the data is in {}",
+            "etcd started on {}, but the data is in {}",
             describe(&foreign.data_dir, &foreign.wal_dir),
             describe(&self.data_dir, &self.wal_dir)
         ))
@@ -131,7 +131,7 @@ impl Host {
         let (cluster_id, revision) = member.cluster_and_revision();
         if cluster_id != data.cluster_id {
             return Some(format!(
-                "etcd serves the cluster {cluster_id:x}, but the data is that of {:x}",
+                "etcd serves the cluster {cluster_id:x}, but the data belongs to the cluster {:x}",
                 data.cluster_id
             ));
         }

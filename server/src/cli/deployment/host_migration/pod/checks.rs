@@ -27,7 +27,7 @@ impl Pod {
             let on_host = self.manifest.host_path(directory);
             if !on_host.is_some_and(|on_host| on_host == *directory || is_same(&on_host, directory)) {
                 bail!(
-                    "the pod's {} is not the machine's. Mount that volume at its own path",
+                    "{} in the pod is not the same directory on the host. Mount that volume at its host path",
                     directory.display()
                 );
             }
@@ -85,7 +85,7 @@ impl Pod {
         let removed_flags = self.manifest.kelsons_flags();
         if !removed_flags.is_empty() {
             findings.warnings.push(format!(
-                "The manifest loses {}, which etcd would refuse.",
+                "The rollback removes {} from the manifest, because etcd would not start otherwise.",
                 removed_flags.join(", ")
             ));
         }

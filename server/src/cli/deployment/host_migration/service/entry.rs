@@ -32,7 +32,7 @@ const HIDDEN: [(&str, &str); 5] = [
     ("/var/tmp", "PrivateTmp"),
 ];
 
-const GRANT_ACCESS: &str = "Grant that through a group or an ACL, so that etcd keeps its own access.";
+const GRANT_ACCESS: &str = "Grant the access through a group or an ACL, so that etcd keeps its own access.";
 
 impl Service {
     /// Returns the form of a move by `kelson cluster adopt`.
@@ -97,7 +97,7 @@ impl Service {
             let ignored = settings.drop_what_etcd_ignores();
             if !ignored.is_empty() {
                 findings.notes.push(format!(
-                    "etcd ignores these beside its configuration file, so Kelson does not get them: {}",
+                    "etcd ignores these settings because it has a configuration file, so Kelson does not get them: {}",
                     ignored.join(" ")
                 ));
             }
@@ -206,7 +206,10 @@ impl Service {
             .iter()
             .any(|path| path.starts_with("/run/credentials"))
         {
-            findings.problem(format!("etcd reads files that systemd gives only to {name}.service. Name their originals in its settings, and restart it."));
+            findings.problem(format!(
+                "etcd reads files that systemd gives only to {name}.service. Use the \
+                 paths of the original files in etcd's settings, and restart etcd."
+            ));
         }
         let unit_text = inheritance::text_of(&self.etcd);
         if inheritance::has_call_filter(&unit_text) {
@@ -288,7 +291,7 @@ impl Service {
             || within_data_dir.is_some_and(|path| path.starts_with("member"))
         {
             findings.problem(format!(
-                "Kelson cannot keep its WAL in {}, among etcd's files. Move it first.",
+                "Kelson cannot keep its WAL in {}, among etcd's files. Move the WAL first.",
                 directory.display()
             ));
         } else if !is_within(directory, &self.kelson_dir) && !kelson_account().may("-d", directory) {

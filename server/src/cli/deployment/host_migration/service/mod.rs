@@ -102,7 +102,7 @@ impl Service {
             bail!("Kelson is not installed");
         }
         if !paths::has_member(self.data_dir()) {
-            bail!("{} holds no member", self.data_dir().display());
+            bail!("{} has no member data", self.data_dir().display());
         }
         if self.etcd.is_loaded() {
             self.block_etcd()?;
@@ -155,7 +155,7 @@ impl Service {
         }
         self.return_data()?;
         if !has_etcd_database(&self.etcd_dir) {
-            bail!("{} holds no member in etcd's format", self.etcd_dir.display());
+            bail!("{} has no member data in etcd's format", self.etcd_dir.display());
         }
         if !self.keeps_user() {
             self.give_data_to_etcd()?;
@@ -241,8 +241,8 @@ impl Service {
             };
             for name in unit.property(relation).split_whitespace().filter(is_affected) {
                 findings.problem(format!(
-                    "{name} depends on {}.service ({relation}=). Replace that by \"After={}.service kelson.service\", and run systemctl \
-                     daemon-reload.",
+                    "{name} depends on {}.service ({relation}=). Replace that dependency with \
+                     \"After={}.service kelson.service\", and run systemctl daemon-reload.",
                     unit.name, self.etcd.name
                 ));
             }
@@ -259,10 +259,7 @@ impl Service {
             .as_ref()
             .filter(|directory| !paths::entries(directory).iter().any(is_log))
         {
-            findings.problem(format!(
-                "{} holds no WAL. Correct --wal-dir.",
-                directory.display()
-            ));
+            findings.problem(format!("{} has no WAL. Correct --wal-dir.", directory.display()));
         }
     }
 
@@ -272,8 +269,8 @@ impl Service {
         let members = [&self.etcd_dir, &self.kelson_dir].map(|directory| directory.join("member"));
         if !paths::has_member(&self.etcd_dir) && !paths::has_member(&self.kelson_dir) {
             findings.problem(match self.etcd_dir == self.kelson_dir {
-                true => format!("{etcds} holds no member."),
-                false => format!("neither {etcds} nor {kelsons} holds a member."),
+                true => format!("{etcds} has no member data."),
+                false => format!("neither {etcds} nor {kelsons} has member data."),
             });
         }
         if self.etcd_dir == self.kelson_dir || is_same(&self.etcd_dir, &self.kelson_dir) {
@@ -281,7 +278,7 @@ impl Service {
         }
         if members.iter().all(|member| member.exists()) {
             findings.problem(format!(
-                "both {etcds} and {kelsons} hold a member. Move the unused one elsewhere."
+                "both {etcds} and {kelsons} have member data. Move the unused data elsewhere."
             ));
         }
         if !paths::can_rename(&members[0], &members[1]) {

@@ -89,7 +89,7 @@ pub(crate) fn replaced_settings() -> Option<String> {
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "Kelson gets etcd's settings, and so loses its former {}. Set those again afterwards.",
+            "Kelson gets etcd's settings, and so loses its previous {}. Set those again afterwards.",
             names.join(", ")
         )
     })

@@ -87,7 +87,8 @@ pub(crate) fn plan(
     for name in roster.keys().filter(|name| machine_of(name).is_none()) {
         trust::plan_unread_member(directory, name, &backup)?;
         notes.push(format!(
-            "The machine of {name} was not read. If it returns, run this command again. If it is lost, replace {name}."
+            "The host of {name} was not read. If it comes back online, run this command again. If it is \
+             permanently lost, replace {name}."
         ));
     }
     trust::plan_revocations(directory, machines, &members_before_pull, &mut notes)?;
@@ -98,7 +99,7 @@ pub(crate) fn plan(
     notes.extend(replaced_values(directory, &members_before_pull)?);
     if machines.iter().all(|machine| machine.cluster_id.is_none()) {
         notes.push(
-            "No machine that was read has data. If a member has moved, add its address to this command."
+            "No host that was read has data. If a member's address has changed, add the new address to this command."
                 .to_owned(),
         );
     }
@@ -130,13 +131,18 @@ fn replaced_values(
     // The commands maintain these.
     names.retain(|name| !name.starts_with("ETCD_INITIAL_"));
     let names = names.into_iter().collect::<Vec<_>>().join(", ");
-    Ok((!names.is_empty()).then(|| format!("The directory gets the machines' values of {names}. If you have edited one of these, EDIT IT AGAIN afterwards.")))
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "The cluster directory gets the hosts' values of {names}. If you \
+         edited one of these settings, EDIT IT AGAIN afterwards."
+        )
+    }))
 }
 
 /// Plans the files of a member that neither the directory nor a machine has, so that it can be replaced.
 fn derive(directory: &mut Directory, name: &str, peer_url: &str, is_replica: bool) -> anyhow::Result<()> {
     let model = directory.members()?.into_iter().next();
-    let model = model.context("no machine has the settings of a present member")?;
+    let model = model.context("no host has the settings of a current member")?;
     let url = Url::parse(peer_url).map_err(anyhow::Error::msg)?;
     members::derive(
         directory,

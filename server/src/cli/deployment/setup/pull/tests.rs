@@ -200,7 +200,7 @@ fn an_edit_that_is_replaced_is_named() {
     copy.edit("ETCD_LOG_LEVEL", "warn");
     let notes = copy.pull(&machines).notes.concat();
     assert!(
-        notes.contains("values of ETCD_LOG_LEVEL. If you have edited"),
+        notes.contains("values of ETCD_LOG_LEVEL. If you edited"),
         "{notes}"
     );
 }
@@ -213,7 +213,7 @@ fn a_pull_from_a_machine_without_data_hides_no_change_from_the_other_members() {
     let mut retired = current.machine(3);
     retired.cluster_id = None;
     let notes = old.pull(&[retired]).notes.concat();
-    assert!(notes.contains("If a member has moved"), "{notes}");
+    assert!(notes.contains("If a member's address has changed"), "{notes}");
     assert_eq!(old.setting("m1", "ETCD_LOG_LEVEL").as_deref(), Some("warn"));
 }
 

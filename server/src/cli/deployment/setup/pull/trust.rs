@@ -164,8 +164,9 @@ fn plan_list(
         (None, Err(_)) => {
             directory.put(revocation::FILE, longest_der.as_slice());
             notes.push(
-                "The revocation lists differ, and only the client CA's key can merge them. The directory gets the longest, so some \
-                 revoked clients may be let in. 'kelson cluster rotate-ca' locks them out."
+                "The revocation lists differ, and only the client CA's key can merge them. The cluster \
+                 directory gets the longest list, so some revoked clients may regain access. 'kelson cluster \
+                 rotate-ca' locks them out."
                     .to_owned(),
             );
         }
@@ -209,9 +210,14 @@ fn complete_undelivered_revocations(
         notes.push(match Authority::read(directory, CLIENT_CA) {
             Ok(authority) => {
                 revocation::add_to_list(directory, &authority, name, &serials)?;
-                format!("The revocation of {name} also covers its newer certificates now. 'kelson cluster apply' delivers it.")
+                format!(
+                    "The revocation of {name} also covers its newer certificates now. 'kelson cluster \
+                     apply' deploys it."
+                )
             }
-            Err(cause) => format!("The client {name} is NOT revoked, because it has newer certificates: {cause:#}."),
+            Err(cause) => {
+                format!("The client {name} is NOT revoked, because it has newer certificates: {cause:#}.")
+            }
         });
     }
     Ok(())

@@ -161,8 +161,8 @@ fn plan_bundle(
         (None, Some(bundle)) => directory.put(CLIENT_BUNDLE, bundle),
         (None, None) => {
             notes.push(
-                "The directory has no CA that verifies the members, so the system's CAs do. For another, set ETCDCTL_CACERT, and run \
-                 this command again."
+                "The cluster directory has no CA to verify the members, so the system's CAs are used. To use \
+                 another CA, set ETCDCTL_CACERT, and run this command again."
                     .to_owned(),
             );
             return Ok(());
@@ -215,7 +215,8 @@ fn plan_certificate(
             directory.put(&key_file, pair.key);
             directory.put(&certificate_file, pair.certificate);
             issuance_record.write(directory, &authority)?;
-            notes.push(format!("The members would refuse {certificate_file}, so it is issued again with a new key. The old one stays in {backup}."));
+            notes.push(format!("The members would reject {certificate_file}, so it is issued again with a \
+                 new key. The old files are kept in {backup}."));
         }
         (_, _, Some((chain, key))) => {
             directory.put(&key_file, key.as_slice());
@@ -228,9 +229,10 @@ fn plan_certificate(
         }
         _ if !is_required => return Ok(()),
         _ => notes.push(
-            "The directory has no client certificate that the members accept, so the commands cannot call them. Set ETCDCTL_CERT and \
-             ETCDCTL_KEY to root's, and run this command again. If a cluster of 'kelson init' has none left, 'kelson cluster rotate-ca' \
-             issues one."
+            "The cluster directory has no client certificate that the members accept, so the commands cannot \
+             call them. Set ETCDCTL_CERT and ETCDCTL_KEY to the root user's certificate and key, and run \
+             this command again. If you have none and the cluster was created with 'kelson init', 'kelson \
+             cluster rotate-ca' issues one."
                 .to_owned(),
         ),
     }
@@ -251,14 +253,14 @@ fn missing_ca_keys(directory: &Directory) -> anyhow::Result<Option<String>> {
     Ok(match is_of_init {
         _ if missing_keys.is_empty() => None,
         true => Some(format!(
-            "The directory lacks {}, which no machine has. It therefore cannot renew or revoke a certificate, nor issue one for a new \
-             machine. Copy the keys from another copy of the directory. If they are lost, 'kelson cluster rotate-ca' gives the \
-             cluster new CAs.",
+            "The cluster directory is missing {}, which no host has. It therefore cannot renew or revoke a \
+             certificate, nor issue one for a new host. Copy the keys from another copy of the directory. If \
+             they are lost, 'kelson cluster rotate-ca' creates new CAs.",
             missing_keys.join(" and ")
         )),
         false => Some(
-            "The directory has no key of a CA, so keep renewing the certificates as you do. 'add' and 'replace' name those that a new \
-             machine needs."
+            "The cluster directory has no CA key, so keep renewing the certificates with your own tools. \
+             'kelson cluster add' and 'replace' list the certificates that a new host needs."
                 .to_owned(),
         ),
     })
@@ -270,8 +272,9 @@ fn missing_archive_key(directory: &Directory, variables: &Variables) -> Option<S
     let has_key = read_archive_key(directory).is_ok_and(|recipient| recipients.contains(&recipient));
     (!has_key).then(|| {
         format!(
-            "The archive is encrypted for a key that is not in {ARCHIVE_KEY}, and that no machine has. Without that key, the archive \
-             CANNOT be restored. Copy it into the directory, and save a snapshot until then."
+            "The archive is encrypted for a key that is not in {ARCHIVE_KEY}, and that no host has. Without \
+             that key, the archive CANNOT be restored. Copy the key into the cluster directory. Until then, \
+             back up with snapshots."
         )
     })
 }

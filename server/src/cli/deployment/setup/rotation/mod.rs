@@ -145,8 +145,9 @@ impl Rotation {
         for member in directory.members()? {
             if last_logged(&Log::read(directory, &member)?).is_some_and(|(_, stage)| stage < Stage::Removal) {
                 bail!(
-                    "{} shows an unfinished rotation, and the directory lacks its files in .rotations. Use a copy that has them. \
-                     If that is lost, add --force, which begins another rotation",
+                    "{} shows an unfinished rotation, but its files are missing from .rotations. Use a copy \
+                     of the cluster directory that has them. If no such copy exists, add --force, which \
+                     begins another rotation",
                     directory.show(&format!("{member}/{}", trust_log::FILE))
                 );
             }

@@ -34,15 +34,16 @@ use crate::import::shadow_dir::BESIDE_MEMBER;
 pub(crate) const COMMAND: Command = Command {
     name: "cluster adopt",
     synopsis: "DIR ADDRESS... [flags]",
-    summary: "Move a running etcd cluster to Kelson, and write its directory.",
-    about: "Check the machines of all members, save a snapshot, and replace etcd by Kelson on all at once. Clients wait for some \
-            seconds. If Kelson does not come to serve, the cluster goes back to etcd.\n\
-            etcd must run under systemd, or as kubeadm's static pod. Kelson keeps its user, its files and its paths. DIR is a new \
-            directory. The credentials must be root's.",
+    summary: "Migrate a running etcd cluster to Kelson, and write its directory.",
+    about: "Check the hosts of all members, save a snapshot, and replace etcd with Kelson on all hosts at \
+         once. Clients see a short outage. If Kelson does not become healthy, the cluster is rolled back to \
+         etcd.\n\
+         etcd must run under systemd, or as kubeadm's static pod. Kelson keeps etcd's user, files and paths. \
+         DIR is a new directory. The credentials must be those of etcd's root user.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
         Flag::value("image", "", "Kelson's image, for static pods."),
-        Flag::switch("in-place", "false", "Keep etcd's user and paths also under Debian's package, whose purge deletes them."),
+        Flag::switch("in-place", "false", "Keep etcd's user and paths even with Debian's etcd package. Purging that package deletes them."),
     ], MACHINES, &CERTIFICATES, &LOGIN, CONSENT],
     run,
 };
@@ -87,8 +88,8 @@ fn resume(
     let is_complete = !has_record && (world.other_than(&serving).is_empty() || has_unseen_quorum);
     let mut lines = checks::states(&fleet);
     if is_complete {
-        lines.push("The cluster runs Kelson already.".to_owned());
-        lines.push("If you mean another etcd on these machines, name its unit with --unit.".to_owned());
+        lines.push("The cluster already runs Kelson.".to_owned());
+        lines.push("To migrate another etcd on these hosts, name its unit with --unit.".to_owned());
         lines.extend(directory_advice(inputs, &fleet));
         return lines.iter().try_for_each(|line| tell(line)).map(|()| None);
     }
@@ -100,12 +101,15 @@ fn resume(
                 findings.problem(format!("{}: {cause}.", machine.name));
             }
         }
-        findings.problem("A move needs a majority of the machines. If they are lost, see docs/migration.md#a-machine-is-lost.");
+        findings.problem(
+            "A migration needs a majority of the hosts. If they are lost, see \
+             docs/migration.md#a-machine-is-lost.",
+        );
         return inputs.agree(&lines, &findings).map(|_| None);
     }
     lines.extend(plan::numbered(&[
-        "Start Kelson where an earlier run has left it stopped, and wait until it serves.".to_owned(),
-        "If it cannot serve, go back to etcd first.".to_owned(),
+        "Start Kelson where an earlier run left it stopped, and wait until it is healthy.".to_owned(),
+        "If Kelson does not become healthy, roll back to etcd first.".to_owned(),
     ]));
     if !inputs.agree(&lines, &Findings::default())? {
         return Ok(None);
@@ -114,7 +118,7 @@ fn resume(
     let mut migration = inputs.migration(fleet, Server::Kelson, inputs.unfinished_migration());
     match migration.carry_out()? {
         Ending::Serves(others) if others.is_empty() && migration.memory.goal == Server::Etcd => {
-            tell("etcd serves again, so the move begins again.")?;
+            tell("etcd is healthy again, so the migration starts over.")?;
             tell("")?;
             Ok(Some(migration.fleet))
         }
@@ -134,7 +138,7 @@ fn begin(
         && (machines_mark.is_none() || inputs.cluster_mark.is_none())
     {
         let cause = format!(
-            "{} is the directory of another cluster. Choose a new one. Nothing was changed",
+            "{} is the directory of another cluster. Choose a new directory. Nothing was changed",
             inputs.quoted_root
         );
         return Err(CommandError::Failed(cause));
@@ -146,7 +150,7 @@ fn begin(
         ),
         (false, Some(_)) => report
             .findings
-            .problem("--image is only for static pods, and systemd runs these members."),
+            .problem("--image is only for static pods, but systemd runs these members."),
         (true, Some(image)) if !image.contains("/etcd:") => report
             .findings
             .warnings
@@ -166,9 +170,9 @@ fn begin(
     if report.findings.problems.is_empty()
         && let Err(cause) = plan_directory(&mut directory, inputs, &mut fleet, &report, &preparation)
     {
-        report
-            .findings
-            .problem(format!("The directory cannot describe this cluster: {cause:#}."));
+        report.findings.problem(format!(
+            "Cannot write a cluster directory for this cluster: {cause:#}."
+        ));
     }
     let snapshot = snapshot_path(inputs);
     let mut lines = checks::states(&fleet);
@@ -204,7 +208,8 @@ fn has_shadows(fleet: &Fleet, report: &mut Report) -> bool {
             .is_none_or(|free_bytes| free_bytes >= 2 * bytes + SPARE_BYTES)
     });
     if bytes > SHADOW_THRESHOLD_BYTES && !has_space {
-        let text = "With free space of twice the database's size on every machine, the data would be converted while etcd serves.";
+        let text = "With free space of twice the database's size on every host, the data would be converted \
+             while etcd keeps serving.";
         report.findings.notes.push(text.to_owned());
     }
     bytes > SHADOW_THRESHOLD_BYTES && has_space
@@ -310,7 +315,7 @@ fn describe(
     let world = fleet.world();
     let binary = &inputs.access.binary;
     let mut steps = vec![format!(
-        "Write the directory, and save a snapshot as {}.",
+        "Write the cluster directory, and save a snapshot as {}.",
         snapshot.display()
     )];
     for changes_user in [false, true] {
@@ -321,20 +326,27 @@ fn describe(
         let names = world.names(&surveys.map(|(index, _)| *index).collect::<Vec<_>>());
         let program = format!("Kelson {}", binary.version.as_deref().unwrap_or_default());
         let program = program.trim_end();
-        steps.extend((!names.is_empty()).then(|| match (&preparation.image, changes_user) {
-            (Some(image), _) => format!("Pull {image} on {names}."),
-            (None, false) => format!("Install {program} on {names}, with etcd's user, settings and paths."),
-            (None, true) => format!("Install {program} on {names}. The data goes to /var/lib/kelson, because a purge of Debian's package deletes /var/lib/etcd."),
-        }));
+        steps.extend(
+            (!names.is_empty()).then(|| match (&preparation.image, changes_user) {
+                (Some(image), _) => format!("Pull {image} on {names}."),
+                (None, false) => {
+                    format!("Install {program} on {names}, with etcd's user, settings and paths.")
+                }
+                (None, true) => format!(
+                    "Install {program} on {names}. The data goes to /var/lib/kelson, because \
+                 purging Debian's etcd package deletes /var/lib/etcd."
+                ),
+            }),
+        );
     }
     steps.extend(
         preparation
             .has_shadow
-            .then(|| "Convert a copy of the data on each machine, while etcd serves.".to_owned()),
+            .then(|| "Convert a copy of the data on each host, while etcd keeps serving.".to_owned()),
     );
-    steps.push("Check again. Then stop etcd and start Kelson, on all machines at once.".to_owned());
+    steps.push("Repeat the checks. Then stop etcd and start Kelson, on all hosts at once.".to_owned());
     steps.push(
-        "Compare the hashes with etcd's. If Kelson does not serve correctly, go back to etcd.".to_owned(),
+        "Compare the hashes with etcd's. If they differ, or if Kelson does not become healthy, roll back to etcd.".to_owned(),
     );
     let mut lines = plan::numbered(&steps);
     lines.extend(
@@ -360,9 +372,10 @@ fn finish(
     let has_migrated = matches!(ending, Ending::Serves(_)) && migration.memory.goal == Server::Kelson;
     if has_migrated && migration.memory.has_tried(Step::Compare) {
         tell(match migration.has_equal_hash {
-            true => "    They are equal.",
+            true => "    The hashes are equal.",
             false => {
-                "    No hash could be compared, because of a compaction or an interruption. The members have compared their data."
+                "    No hash could be compared, because of a compaction or an interruption. The members \
+                 compared their data with each other."
             }
         })?;
     }
@@ -378,7 +391,7 @@ fn finish(
             ));
         }
         lines.push(format!(
-            "To go back to etcd, run 'kelson cluster leave {}'.",
+            "To roll back to etcd, run 'kelson cluster leave {}'.",
             inputs.quoted_root
         ));
         lines.iter().try_for_each(|line| tell(line))?;
@@ -391,11 +404,11 @@ fn directory_advice(inputs: &MigrationInputs, fleet: &Fleet) -> Option<String> {
     let directory = &inputs.quoted_root;
     match inputs.root.is_dir() {
         true => Some(format!(
-            "Copy {directory} to a safe place. It has the snapshot, and the credentials that you have given."
+            "Copy {directory} to a safe place. It contains the snapshot, and the credentials that you passed."
         )),
         false if fleet.has_static_pods() => None,
         false => Some(format!(
-            "To write its directory, run 'kelson cluster pull {directory} {}'.",
+            "To write the cluster directory, run 'kelson cluster pull {directory} {}'.",
             inputs.addresses[0]
         )),
     }

@@ -18,19 +18,20 @@ use crate::cli::deployment::cluster::plan;
 use crate::cli::deployment::cluster::run::{Consent, tell};
 use crate::cli::deployment::host_migration::protocol::{Findings, Manager, Request, Server};
 
-const NEVER_MIGRATED: &str = "None of the machines that respond has run Kelson. If a playbook has rebuilt them, their etcd LACKS THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";
+const NEVER_MIGRATED: &str = "None of the reachable hosts has ever run Kelson. If a playbook rebuilt them, \
+     their etcd DOES NOT HAVE THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";
 
 #[rustfmt::skip]
 pub(crate) const COMMAND: Command = Command {
     name: "cluster leave",
     synopsis: "DIR [ADDRESS...] [flags]",
-    summary: "Take the cluster back to etcd, with its current data.",
-    about: "Check that every machine can run etcd, stop all members, convert the newest data, and start etcd. No acknowledged write \
-            is lost. If that fails, Kelson starts again.\n\
-            With the address of a machine, DIR need not exist.",
+    summary: "Roll the cluster back to etcd, with its current data.",
+    about: "Check that every host can run etcd, stop all members, convert the newest data, and start etcd. \
+         No acknowledged write is lost. If that fails, Kelson starts again.\n\
+         If you pass the address of a host, DIR does not need to exist.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
-        Flag::value("image", "", "etcd's image, for static pods; by default the one from before the move."),
+        Flag::value("image", "", "etcd's image, for static pods; by default the one from before the migration."),
     ], MACHINES, &CERTIFICATES, &LOGIN, CONSENT],
     run,
 };
@@ -52,7 +53,8 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         if !silent_machines.is_empty() {
             let mut findings = Findings::default();
             findings.problem(format!(
-                "{}: the machine cannot be asked, and may have the only copy of Kelson's data. The others have nothing to take back.",
+                "{}: the host is unreachable over SSH, and may have the only copy of Kelson's data. The \
+                 other hosts have nothing to roll back.",
                 world.names(&silent_machines)
             ));
             return inputs.agree(&lines, &findings).map(drop);
@@ -69,7 +71,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         if inputs.consent != Consent::DryRun {
             Record::delete(&inputs.root)?;
         }
-        lines.push("The cluster runs etcd already.".to_owned());
+        lines.push("The cluster already runs etcd.".to_owned());
         return lines.iter().try_for_each(|line| tell(line));
     }
 
@@ -83,7 +85,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         .filter(|_| fleet.has_static_pods());
     let mut findings = checks::of_leave(&mut fleet, image.clone()).findings;
     if fleet.has_static_pods() && image.is_none() {
-        findings.problem("No machine knows etcd's image. Pass it with --image.");
+        findings.problem("No host has a record of etcd's image. Pass it with --image.");
     }
     let is_interrupted = !world
         .matching(|state| state.in_charge != Some(Server::Kelson))
@@ -94,18 +96,22 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         findings.warnings.append(&mut findings.problems);
     } else if !world.other_than(&world.matching(|_| true)).is_empty() {
         findings.problem(
-            "Every member goes back to etcd, so first remove or replace a member whose machine is lost. Without a quorum, first run 'kelson cluster recover'.",
+            "The rollback needs every member, so first remove or replace a member whose host is lost. \
+             Without a quorum, first run 'kelson cluster recover'.",
         );
     } else if fleet.states().any(|state| state.status.is_err()) {
         let silent = world.names(&world.matching(|state| state.status.is_err()));
-        findings.warnings.push(format!("{silent}: the member completes no read, or refuses the credentials. So its space and quota were not checked."));
+        findings.warnings.push(format!(
+            "{silent}: the member cannot complete a read, or rejects the \
+             credentials, so its free space and quota were not checked."
+        ));
     }
     if findings.problems.is_empty() {
         let mut steps: Vec<_> = image.iter().map(|image| format!("Pull {image}.")).collect();
         steps.extend(
             [
-                "Stop and disable Kelson, on all machines at once.",
-                "Give every machine the data of the newest log, in etcd's format.",
+                "Stop and disable Kelson, on all hosts at once.",
+                "Convert the data of the member with the newest log to etcd's format, for every host.",
                 "Start etcd, and check that each member serves that data and accepts writes.",
                 "If one of these steps fails, start Kelson again.",
             ]
@@ -139,11 +145,12 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             "Kelson's files stay in member.kelson in the data directory. Delete them when you no longer need them.",
         )?;
         if is_stacked(&migration.fleet) {
-            tell("Now take Kelson's image and flags out of kubeadm's ClusterConfiguration.")?;
+            tell("Now remove Kelson's image and flags from kubeadm's ClusterConfiguration.")?;
         }
     } else if migration.memory.has_turned {
         tell(
-            "Where the data was converted, a copy that is NOT ENCRYPTED stays in member.etcd in the data directory. Delete it once Kelson serves.",
+            "Where the data was converted, a copy that is NOT ENCRYPTED stays in member.etcd in the data \
+             directory. Delete it when Kelson is healthy.",
         )?;
     }
     result

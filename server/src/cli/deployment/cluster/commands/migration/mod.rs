@@ -31,15 +31,17 @@ use crate::cli::deployment::setup::{directory_operand, syntax_error};
 
 #[rustfmt::skip]
 const MACHINES: &[Flag] = &[
-    Flag::value("ssh-user", "", "The user as whom ssh logs in; by default the directory's, or root, or the one in ssh's configuration."),
-    Flag::value("unit", "", "etcd's systemd unit, for machines that have several."),
-    BINARY.help("The kelson for the machines, of the same release; by default this one."),
+    Flag::value("ssh-user", "", "The SSH user; by default the SSH_USER of the cluster directory, or else \
+         root, or else the user in your SSH configuration. A user other than root needs sudo without a \
+         password."),
+    Flag::value("unit", "", "etcd's systemd unit, for hosts that have several."),
+    BINARY.help("The kelson binary for the hosts, which must be of the same release; by default the running one."),
 ];
 
 #[rustfmt::skip]
 const CERTIFICATES: [Flag; 3] = Flag::with_variables(ETCDCTL, [
     Flag::value("cacert", "", "CA bundle that verifies the members."),
-    Flag::value("cert", "", "Client certificate of root. kubeadm's machines have their own."),
+    Flag::value("cert", "", "Client certificate of the root user. Not needed with kubeadm, whose hosts have their own."),
     Flag::value("key", "", "Key of that certificate."),
 ]);
 
@@ -89,7 +91,7 @@ impl MigrationInputs {
         addresses.dedup();
         if !(1..=MACHINES_MAX).contains(&addresses.len()) {
             return Err(CommandError::syntax(
-                "it requires the address of each member's machine, unless the directory lists them",
+                "it requires the address of each member's host, unless the cluster directory lists them",
             ));
         }
         let ssh_user = arguments
@@ -166,7 +168,8 @@ impl MigrationInputs {
             .is_some_and(|own| !marks.is_empty() && !marks.contains(own))
         {
             bail!(
-                "{directory} is the directory of another cluster than these machines have. Nothing was changed"
+                "{directory} is the directory of another cluster, not of the cluster on these hosts. Nothing \
+                 was changed"
             );
         }
         if self
@@ -204,12 +207,12 @@ impl MigrationInputs {
         .concat();
         lines.iter().try_for_each(|line| tell(line))?;
         if !problems.is_empty() {
-            return Err(anyhow!("the checks have failed. Nothing was changed").into());
+            return Err(anyhow!("the checks failed. Nothing was changed").into());
         }
         tell("")?;
         match self.consent {
             Consent::DryRun => {
-                tell("The checks have passed. This was a dry run, and nothing was changed.").map(|()| false)
+                tell("The checks passed. This was a dry run, and nothing was changed.").map(|()| false)
             }
             Consent::Ask => ask().map(|()| true),
             Consent::Given => Ok(true),
@@ -225,13 +228,13 @@ impl MigrationInputs {
             migration
                 .cause_of_turn
                 .iter()
-                .map(|cause| format!("{} has not taken over, because {cause}", goal.name())),
+                .map(|cause| format!("the switch to {} failed, because {cause}", goal.name())),
         );
         match ending {
             Ending::Serves(others) => {
                 let server = migration.memory.goal;
                 tell(&format!(
-                    "{} serves on {}.",
+                    "{} is healthy on {}.",
                     server.name(),
                     world.names(&world.other_than(&others))
                 ))?;
@@ -239,7 +242,10 @@ impl MigrationInputs {
                     let Ok(state) = &world.machines[machine].state else {
                         let command = if server == Server::Etcd { "leave" } else { "adopt" };
                         let cause = migration.memory.describe(&world, &[machine]);
-                        complaints.push(format!("{cause}. Once it is back, run 'kelson cluster {command} {directory}'. If it is lost, replace its member"));
+                        complaints.push(format!(
+                            "{cause}. When the host is back online, run 'kelson cluster \
+                             {command} {directory}'. If the host is permanently lost, replace its member"
+                        ));
                         continue;
                     };
                     let remedy = match (server, state.in_charge) {
@@ -269,18 +275,29 @@ impl MigrationInputs {
                     .into_iter()
                     .find(|server| !world.serving(*server).is_empty());
                 let stay = if migration.memory.staying.is_some() {
-                    "the cluster cannot go back to etcd: "
+                    "the cluster cannot be rolled back to etcd: "
                 } else {
                     ""
                 };
                 complaints.push(match serving {
-                    Some(server) => format!("{stay}{cause}. {} serves on {}. Correct the cause, and run the command again", server.name(), world.names(&world.serving(server))),
+                    Some(server) => format!(
+                        "{stay}{cause}. {} is healthy on {}. Correct the cause, and run the command again",
+                        server.name(),
+                        world.names(&world.serving(server))
+                    ),
                     None => {
-                        let has_machine_on_etcd = !world.matching(|state| state.in_charge == Some(Server::Etcd)).is_empty();
-                        let alternative = if has_machine_on_etcd { String::new() } else { format!(", or 'kelson cluster adopt {directory}' for Kelson") };
+                        let has_machine_on_etcd = !world
+                            .matching(|state| state.in_charge == Some(Server::Etcd))
+                            .is_empty();
+                        let alternative = if has_machine_on_etcd {
+                            String::new()
+                        } else {
+                            format!(", or 'kelson cluster adopt {directory}' for Kelson")
+                        };
                         format!(
-                            "{stay}{cause}. NO MEMBER IS SEEN TO SERVE. Correct the cause, and run 'kelson cluster leave {directory}' for \
-                             etcd{alternative}. If a machine is lost, see docs/migration.md#a-machine-is-lost"
+                            "{stay}{cause}. NO HEALTHY MEMBER WAS FOUND. Correct the cause, and run 'kelson \
+                             cluster leave {directory}' for etcd{alternative}. If a host is lost, see \
+                             docs/migration.md#a-machine-is-lost"
                         )
                     }
                 });

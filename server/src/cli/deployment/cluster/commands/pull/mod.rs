@@ -38,17 +38,20 @@ use crate::cli::deployment::setup::{directory_operand, syntax_error};
 pub(super) const COMMAND: Command = Command {
     name: "cluster pull",
     synopsis: "DIR [ADDRESS...] [flags]",
-    summary: "Bring the directory up to date from the machines, or write a new one.",
-    about: "Take the members, their settings and certificates, the data keys and the revocations from the machines. One ADDRESS is \
-            enough to find the others. This also takes over a cluster that was set up by hand.\n\
-            It needs ssh, but neither a quorum nor a valid certificate, and restarts nothing. The files that it replaces stay in \
-            DIR/.pulled. No machine has the keys of the CAs and of the archive.",
+    summary: "Update the cluster directory from the hosts, or write a new one.",
+    about: "Fetch the member list, the members' settings and certificates, the data keys and the revocations \
+         from the hosts. One ADDRESS is enough to find the others. This also takes over a cluster that was \
+         set up by hand.\n\
+         The command needs SSH access, but neither a quorum nor a valid certificate, and restarts nothing. \
+         The files that it replaces are kept in DIR/.pulled. It cannot fetch the keys of the CAs or of the \
+         archive, because no host has them.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
-        Flag::value("ssh-user", "", "The user as whom ssh logs in; by default the directory's, or root."),
+        Flag::value("ssh-user", "", "The SSH user; by default the SSH_USER of the cluster directory, or else \
+             root. A user other than root needs sudo without a password."),
     ], &Flag::with_variables(ETCDCTL, [
         Flag::value("cacert", "", "CA bundle that verifies the members, for a directory that has none."),
-        Flag::value("cert", "", "Client certificate of root, which is copied if the directory has no valid one."),
+        Flag::value("cert", "", "Client certificate of the root user, which is copied if the cluster directory has no valid one."),
         Flag::value("key", "", "Key of that certificate."),
     ]), &LOGIN, CONSENT],
     run,
@@ -66,7 +69,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         let directory = open(root)?;
         if addresses.is_empty() && !directory.has(cluster_env::FILE) {
             return Err(CommandError::syntax(
-                "a new directory needs the address of a machine, as in: kelson cluster pull my-cluster 10.0.0.1",
+                "a new directory needs the address of a host, as in: kelson cluster pull my-cluster 10.0.0.1",
             ));
         }
         Survey::of(&directory, &addresses, ssh_user.as_deref())?
@@ -88,7 +91,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut lines = match &observation {
         Ok(world) => states(world, &directory)?,
         Err(cause) => vec![format!(
-            "The members were not asked. The other commands will fail in the same way: {cause:#}."
+            "The members could not be queried. The other commands will fail in the same way: {cause:#}."
         )],
     };
     lines.extend(survey.notes());
@@ -103,7 +106,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     lines.iter().try_for_each(|line| tell(line))?;
     let has_work = directory.has_changes() || !survey.unmarked_addresses().is_empty();
     match consent {
-        _ if !has_work => return tell("The directory is up to date."),
+        _ if !has_work => return tell("The cluster directory is up to date."),
         Consent::DryRun => return tell("This was a dry run, and nothing was changed."),
         Consent::Ask => ask()?,
         Consent::Given => {}
@@ -113,7 +116,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     survey.leave_ids()?;
     directory.commit()?;
     tell(&format!(
-        "The directory {quoted_path} is up to date. Copy it to its safe place, and load its cluster.env again."
+        "The cluster directory {quoted_path} is up to date. Back it up again, and load its cluster.env again."
     ))
 }
 
@@ -218,7 +221,7 @@ fn states(world: &World, directory: &Directory) -> anyhow::Result<Vec<String>> {
 fn describe(update: &Update, survey: &Survey) -> Vec<String> {
     let mut files_by_place = BTreeMap::<_, Vec<_>>::new();
     for path in &update.changed_paths {
-        let (place, file) = path.split_once('/').unwrap_or(("the directory", path));
+        let (place, file) = path.split_once('/').unwrap_or(("the cluster directory", path));
         files_by_place.entry(place).or_default().push(file);
     }
     let mut steps: Vec<_> = files_by_place
@@ -231,7 +234,7 @@ fn describe(update: &Update, survey: &Survey) -> Vec<String> {
     let unmarked_addresses = survey.unmarked_addresses();
     if !unmarked_addresses.is_empty() {
         steps.push(format!(
-            "Leave a random id in /etc/kelson/{CLUSTER_ID_FILE} on {}.",
+            "Write a random id to /etc/kelson/{CLUSTER_ID_FILE} on {}.",
             unmarked_addresses.join(", ")
         ));
     }

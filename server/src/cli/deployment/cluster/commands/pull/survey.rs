@@ -208,14 +208,14 @@ impl Survey {
     fn nothing_found(&self, found: &[Found]) -> anyhow::Error {
         match found.first() {
             Some(Found { installation, .. }) => anyhow!(
-                "{address} does not have the cluster of this directory. To manage the cluster that it has, run 'kelson cluster pull \
-                 NEW_DIRECTORY {address}'. Nothing was changed",
+                "{address} does not have the cluster of this cluster directory. To manage the cluster on \
+                 that host, run 'kelson cluster pull NEW_DIRECTORY {address}'. Nothing was changed",
                 address = installation.address
             ),
             None => anyhow!(
-                "no machine has the settings of a member. {} Check the addresses and --ssh-user. If the machines have new addresses, \
-                 name those. If all disks are lost, \
-                 'kelson cluster restore' needs no pull; see docs/recovery.md#restore-the-cluster",
+                "no host has the settings of a member. {} Check the addresses and --ssh-user. If the hosts \
+                 have new addresses, pass those addresses. If all disks are lost, 'kelson cluster restore' \
+                 needs no pull; see docs/recovery.md#restore-the-cluster",
                 self.notes().collect::<Vec<_>>().join(" ")
             ),
         }
@@ -263,7 +263,7 @@ fn is_same_cluster(own: &Installation, other: &Installation) -> bool {
 
 /// Reads the machine at `address`. The text of an error follows that address in a sentence.
 fn read_machine(ssh_user: &str, address: &str) -> anyhow::Result<Found> {
-    let unreachable = |cause: anyhow::Error| anyhow!("cannot be asked: {cause:#}");
+    let unreachable = |cause: anyhow::Error| anyhow!("is unreachable over SSH: {cause:#}");
     let no_tunnels = None;
     let mut remote = Remote::open(ssh_user, address, no_tunnels).map_err(unreachable)?;
     let facts = remote.own_facts().map_err(unreachable)?;

@@ -32,30 +32,32 @@ const RESUME_WARNING: &str = "This finishes the restore that was interrupted, wi
     Every later write is LOST.";
 
 /// The warning of a run whose interrupted predecessor has replaced all data.
-const ALREADY_RESTORED_WARNING: &str = "NOTHING IS RESTORED by this run, because the restore that was interrupted has \
-    replaced all data already. This run only starts and adds the members that are missing. For a new \
-    restore, run the command once more afterwards.";
+const ALREADY_RESTORED_WARNING: &str = "NOTHING IS RESTORED by this run, because the interrupted restore \
+     already replaced all data. This run only starts and adds the members that are missing. For a new \
+     restore, run the command once more afterwards.";
 
 /// The refusal of a run that repeats an interrupted restore, after another copy of the directory has replaced
 /// the data.
-const SUPERSEDED_REFUSAL: &str = "the restore that was interrupted here is void, because another run has replaced the members' \
-    data since. Nothing was restored. 'kelson cluster apply' starts and checks that cluster. Another restore would discard all \
-    of its writes";
+const SUPERSEDED_REFUSAL: &str = "the interrupted restore is obsolete, because another run replaced the \
+     members' data in the meantime. Nothing was restored. 'kelson cluster apply' starts and checks that \
+     cluster. Another restore would discard all of its writes";
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
     name: "cluster restore",
     synopsis: "DIR (FILE | --at TIME) [flags]",
     summary: "Restore all members from a snapshot, or from the archive.",
-    about: "Stop all members, restore the snapshot FILE or a moment of the archive on each, and start them. Every later write is \
-            lost. The old data is kept as member.replaced. The revision jumps ahead, so that clients list again.\n\
-            It refuses while a machine cannot be asked.",
+    about: "Stop all members, restore the snapshot FILE or a point in time from the archive on each, and \
+         start them. Every later write is lost. The old data is kept as member.replaced. The revision jumps \
+         ahead, so that clients list again.\n\
+         The command refuses to run while a host that --without does not name is unreachable over SSH.",
     takes: Takes::Between(1, 2, "a directory, and a snapshot or --at"),
     flags: &[&[
-        Flag::value("at", "", "Restore this moment of the archive: a time, such as 2026-03-08T09:02:10Z or '10m ago', or `latest`."),
-        Flag::value("timeline", "", "The beginning of a timeline's id; required if several have that moment."),
+        Flag::value("at", "", "Point-in-time recovery from the archive: a time, such as 2026-03-08T09:02:10Z \
+             or '10m ago', or `latest`."),
+        Flag::value("timeline", "", "A prefix of a timeline's id; required if several timelines cover that time."),
         IDENTITY.help("File with the private age key of an encrypted backup or archive; by default DIR/archive.key."),
-        Flag::value("new-revision", "", "The revision to start at; by default one from this machine's clock."),
+        Flag::value("new-revision", "", "The revision to start at; by default one derived from the local clock."),
         Flag::switch("skip-hash-check", "false", "Accept a FILE without a SHA-256 digest, such as a copy of etcd's member/snap/db."),
         WITHOUT,
     ], CONSENT, CONNECTION],
@@ -86,7 +88,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         .collect();
     if voters.is_empty() {
         return Err(CommandError::syntax(
-            "--without leaves no voter. If all machines are lost, see docs/recovery.md#restore-on-new-machines",
+            "--without leaves no voter. If all hosts are lost, see docs/recovery.md#restore-on-new-machines",
         ));
     }
     let initial_cluster = initial_cluster(voters.iter());
@@ -143,8 +145,9 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     run.warnings.extend(auth_warning);
     if has_only_empty_machines {
         run.warnings.push(
-            "No machine has the cluster's settings, so they get those of the directory. If this copy is old, repeat the later changes \
-             afterwards. Clients that were revoked since then are let in again."
+            "No host has the cluster's settings, so the hosts get the settings in the cluster directory. If \
+             this copy of the directory is outdated, repeat the later changes afterwards. Clients that were \
+             revoked after the copy was made regain access."
                 .to_owned(),
         );
     }

@@ -44,13 +44,13 @@ fn check_all_run(cluster: &Cluster) -> anyhow::Result<()> {
     for site in &cluster.sites {
         let name = &site.member.name;
         let cause = match &site.remote {
-            Err(cause) => format!("{name} cannot be asked: {cause}"),
+            Err(cause) => format!("{name} is unreachable over SSH: {cause}"),
             Ok(_) if !site.facts.is_running => format!("{name} is stopped"),
             Ok(_) => continue,
         };
         bail!(
-            "{}. If {name} is lost, and the directory lacks the CAs' keys for its replacement, run 'kelson cluster remove {} {name}', \
-             and add it again after the rotation",
+            "{}. If {name} is lost, and the cluster directory does not have the CAs' keys to replace it, run \
+             'kelson cluster remove {} {name}', and add it again after the rotation",
             member_unavailable_error(cluster, &cause),
             cluster.layout.quoted_path
         );
@@ -61,7 +61,8 @@ fn check_all_run(cluster: &Cluster) -> anyhow::Result<()> {
 fn member_unavailable_error(cluster: &Cluster, cause: &str) -> anyhow::Error {
     let path = &cluster.layout.quoted_path;
     anyhow!(
-        "a rotation needs every member, and {cause}. Run the command again once 'kelson cluster apply {path}' succeeds"
+        "a rotation needs every member, but {cause}. Run the command again once 'kelson cluster apply \
+         {path}' succeeds"
     )
 }
 
@@ -78,7 +79,10 @@ pub(super) fn await_files(cluster: &Cluster) -> anyhow::Result<Vec<Report>> {
             match report {
                 Ok(report) => match unloaded_file(&site.member, &report)? {
                     Some(file) => {
-                        obstacle = Some(format!("{} does not use the directory's {file}", report.name))
+                        obstacle = Some(format!(
+                            "{} does not use the cluster directory's {file}",
+                            report.name
+                        ))
                     }
                     None => ready_reports.push(*report),
                 },

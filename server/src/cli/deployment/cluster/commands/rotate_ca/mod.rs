@@ -27,12 +27,13 @@ pub(super) const COMMAND: Command = Command {
     name: "cluster rotate-ca",
     synopsis: "DIR [flags]",
     summary: "Replace both CAs, and the keys of all members and clients.",
-    about: "Run it twice. The first run makes the members accept two new CAs beside the old ones, issues new keys to the peers \
-            and the clients, and lists the files that each application needs.\n\
-            The second run checks that no client has used the old CA within the last day. It then issues new keys to the \
-            servers, drops the old CAs, and restarts the members one at a time. The former keys stay in DIR/.rotations.",
+    about: "Run this command twice. The first run makes the members accept two new CAs beside the old ones, \
+         issues new keys to the peers and the clients, and lists the files that each application needs.\n\
+         The second run checks that no client has used the old CA within the last day. It then issues new \
+         keys to the servers, drops the old CAs, and restarts the members one at a time. The old keys are \
+         kept in DIR/.rotations.",
     takes: Takes::Operands(&["directory"]),
-    flags: &[&[Flag::switch("force", "false", "Drop the old CAs although clients may still use them, or although they have expired.")], CONSENT, CONNECTION],
+    flags: &[&[Flag::switch("force", "false", "Drop the old CAs even if clients may still use them, or if they have expired.")], CONSENT, CONNECTION],
     run,
 };
 
@@ -174,9 +175,10 @@ fn check_clients(
         return Ok(lines.into_iter().chain(caveat).collect());
     }
     lines.iter().try_for_each(|line| tell(line))?;
-    let cause = "the old CAs stay. Give each application its new files, restart it, and run the command again. If the directory \
-                 lacks a client's files, first copy its old .crt file there. An address that is no longer in use stays listed for \
-                 a day. To go on regardless, add --force";
+    let cause = "the old CAs were not dropped. Give each application its new files, restart it, and run the \
+         command again. If a client's files are missing from the cluster directory, first copy its old .crt \
+         file there. An address that is no longer in use stays listed for a day. To continue anyway, add \
+         --force";
     Err(anyhow!(cause).into())
 }
 
@@ -187,8 +189,8 @@ fn check_clients(
 /// only once the others have valid certificates.
 fn check_without_reports(expired: &str, is_forced: bool) -> anyhow::Result<Vec<String>> {
     let warning = format!(
-        "{expired} has expired, so the members cannot say which clients they have. An application is locked out until it has its \
-         new certificate, its new key and client-ca.crt from the directory."
+        "{expired} has expired, so the members cannot report their clients. An application is locked out \
+         until it has its new certificate, its new key and client-ca.crt from the cluster directory."
     );
     match is_forced {
         true => Ok(vec![warning]),
@@ -214,9 +216,12 @@ fn goal(stage: Stage) -> Goal {
 fn stage_overview(stage: Stage) -> Vec<String> {
     let mut lines = vec![format!("This replaces the CAs. {}", stage.describe())];
     match stage {
-        Stage::Bundles => lines.push(format!("The same run goes on. {}", Stage::Identities.describe())),
+        Stage::Bundles => lines.push(format!(
+            "This run then continues. {}",
+            Stage::Identities.describe()
+        )),
         Stage::Servers => lines.extend([
-            format!("The same run goes on. {}", Stage::Removal.describe()),
+            format!("This run then continues. {}", Stage::Removal.describe()),
             "An application that has not loaded the new client-ca.crt will not trust the members.".to_owned(),
         ]),
         _ => {}
@@ -246,12 +251,14 @@ fn next_steps(rotation: &Rotation, directory: &Directory, quoted_path: &str) -> 
         "The CAs are replaced, and no member accepts the keys of the old ones. Give each application client-ca.crt once more, so that it \
          stops trusting the old CA."
             .to_owned(),
-        format!("The former keys are in {}.", directory.show(&rotation.former())),
+        format!("The old keys are in {}.", directory.show(&rotation.former())),
     ]);
     let mixed_bundles = Rotation::bundles_with_other_cas(directory)?;
-    lines.extend(
-        (!mixed_bundles.is_empty())
-            .then(|| format!("These bundles keep further CAs: {}.", mixed_bundles.join(", "))),
-    );
+    lines.extend((!mixed_bundles.is_empty()).then(|| {
+        format!(
+            "These bundles still contain other CAs: {}.",
+            mixed_bundles.join(", ")
+        )
+    }));
     Ok(lines)
 }

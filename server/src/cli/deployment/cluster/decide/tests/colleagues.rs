@@ -102,7 +102,7 @@ fn pull(operator: &mut Operator) {
 
 /// Returns the first command that `message` names, and whose condition holds. `None` stands for `pull`.
 fn advice(message: &str, operator: &Operator) -> Option<Command> {
-    if message.contains("If a restore from another copy of the directory was interrupted")
+    if message.contains("If a restore from another copy of the cluster directory was interrupted")
         || message.contains("'kelson cluster restore' is unfinished")
     {
         return Some(Command::Restore(Vec::new()));
@@ -117,7 +117,7 @@ fn advice(message: &str, operator: &Operator) -> Option<Command> {
         "apply" => APPLY,
         "restart" => Command::Restart(machine()),
         "add"
-            if message.contains("If it still has its data")
+            if message.contains("If the member still has its data")
                 && operator.model.membership(machine()).is_none() =>
         {
             match message.contains("--without") {
@@ -284,7 +284,9 @@ fn a_restore_that_a_colleague_has_finished_is_not_begun_again() {
         if is_down {
             (0..3).for_each(|machine| operator.model.computers[machine].running = None);
         }
-        assert!(matches!(operator.clone().run(&restore), Ending::Refused(cause) if cause.contains("void")));
+        assert!(
+            matches!(operator.clone().run(&restore), Ending::Refused(cause) if cause.contains("obsolete"))
+        );
         assert_eq!(operator.run(&APPLY), FINISHED);
         assert_eq!(operator.model.live(), colleagues_cluster);
         assert!(operator.record.is_none());

@@ -364,7 +364,7 @@ fn a_restart_that_would_cost_the_quorum_is_refused_before_any_change() {
         (0..3).for_each(|machine| strike(&mut operator.model, machine, faults[machine]));
         (0..4).for_each(|_| operator.model.tick());
         assert!(
-            matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("could take the quorum away"))
+            matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("could lose its quorum"))
         );
         assert_eq!(operator.steps, []);
     }
@@ -386,7 +386,7 @@ fn a_change_that_makes_a_member_exit_is_taken_back_also_after_an_interruption() 
         let (mut operator, mut left) = (running(&[Voter; 3]), 0..decisions);
         operator.model.wanted.version = BAD_VERSION;
         operator.run_with(&APPLY, |_| left.next().is_some());
-        assert!(matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("former settings")));
+        assert!(matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("were rolled back")));
         operator.model.tick();
         assert!((0..3).all(|index| operator.model.serves(index)
             && operator.model.computers[index].installed.unwrap().version == 1));
@@ -410,7 +410,7 @@ fn a_member_that_was_broken_before_keeps_no_change_from_the_others() {
     let mut operator = running(&[Voter; 5]);
     operator.model.computers[4].running = None;
     assert!(
-        matches!(operator.run(&Command::Set(BAD_VERSION)), Ending::Refused(cause) if cause.contains("former settings"))
+        matches!(operator.run(&Command::Set(BAD_VERSION)), Ending::Refused(cause) if cause.contains("were rolled back"))
     );
     assert!(
         !operator
@@ -447,7 +447,7 @@ fn a_restore_that_stops_before_it_changes_data_starts_the_members_again() {
         }
         true
     });
-    assert!(matches!(ending, Ending::Refused(cause) if cause.contains("m4 cannot be asked")));
+    assert!(matches!(ending, Ending::Refused(cause) if cause.contains("m4 is unreachable over SSH")));
     operator.tick();
     assert!(
         (0..4).all(|machine| operator.model.serves(machine) && operator.model.computers[machine].is_enabled)
@@ -608,7 +608,7 @@ fn an_outdated_directory_founds_no_cluster_and_drops_no_member() {
     operator.model.computers[2].is_in_directory = false;
     for command in [APPLY, Command::Add(3), Command::Restore(Vec::new())] {
         assert!(
-            matches!(operator.run(&command), Ending::Refused(cause) if cause.contains("the directory lacks it"))
+            matches!(operator.run(&command), Ending::Refused(cause) if cause.contains("which is missing from the cluster directory"))
         );
     }
 }
@@ -655,7 +655,7 @@ fn a_change_that_makes_members_exit_is_taken_back_on_all_that_were_down() {
             .iter_mut()
             .for_each(|computer| computer.running = None);
         operator.model.wanted.version = BAD_VERSION;
-        assert!(matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("former settings")));
+        assert!(matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("were rolled back")));
         operator.model.tick();
         assert!(
             (0..roles.len()).all(|index| operator.model.serves(index)),

@@ -255,7 +255,7 @@ impl Operator {
                 match previous {
                     Some(record) if record.restore.is_some() && record.is_superseded(world) => {
                         self.record = None;
-                        return Err("the restore is void; run 'kelson cluster apply DIR'".to_owned());
+                        return Err("the restore is obsolete; run 'kelson cluster apply DIR'".to_owned());
                     }
                     Some(record) if has_members(&record) && record.can_resume_restore(world) => record,
                     _ => {

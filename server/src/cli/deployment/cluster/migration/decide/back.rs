@@ -193,7 +193,7 @@ fn start(world: &World, memory: &Memory, cluster: u64) -> Next {
             .all(|machine| world.machines[*machine].has_exited);
     if has_only_exits && is_complete && memory.may_reject_etcd && memory.was_kelson_healthy {
         return Next::Turn(format!(
-            "etcd does not serve: {}",
+            "etcd is unhealthy: {}",
             memory.describe(world, &unhealthy)
         ));
     }
@@ -210,7 +210,7 @@ fn start(world: &World, memory: &Memory, cluster: u64) -> Next {
     };
     let verified: Vec<_> = serving.iter().copied().filter(is_verified).collect();
     let others = world.other_than(&verified);
-    let cause = || format!("etcd does not serve: {}", memory.describe(world, &others));
+    let cause = || format!("etcd is unhealthy: {}", memory.describe(world, &others));
     match (verified.is_empty(), serving.is_empty() && is_complete) {
         (false, _) => Next::Done(others),
         // Kelson can adopt the data again, but only together with all members.

@@ -58,7 +58,7 @@ fn begin(world: &World, memory: &Memory) -> Next {
         |index: &usize| world.machines[*index].state.is_err() || memory.failures.contains_key(index);
     let failed: Vec<_> = world.all().filter(has_failed).collect();
     if !world.is_etcd_in_charge() {
-        return Next::Refuse("another run has changed the machines since the plan".to_owned());
+        return Next::Refuse("another run changed the hosts after the plan was made".to_owned());
     }
     if !failed.is_empty() {
         return Next::Refuse(format!(
@@ -82,7 +82,7 @@ fn half_done(world: &World, memory: &Memory) -> Option<String> {
     };
     let machines = world.voters_among(world.matching(is_between));
     (!machines.is_empty() && memory.may_turn)
-        .then(|| format!("an interrupted run has not moved {}", world.names(&machines)))
+        .then(|| format!("an interrupted run did not migrate {}", world.names(&machines)))
 }
 
 /// Finds a voter that the others would wait for in vain, since an adoption needs all voters.

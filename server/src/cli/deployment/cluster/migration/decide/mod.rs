@@ -238,11 +238,13 @@ impl Memory {
                 ..
             } = &world.machines[*index];
             match (state, self.failures.get(index)) {
-                (Err(cause), _) => format!("{name} cannot be asked ({cause})"),
+                (Err(cause), _) => format!("{name} is unavailable ({cause})"),
                 (_, Some(cause)) => format!("{name}: {cause}"),
-                _ if self.wrong_hashes.contains(index) => format!("{name} has another hash than etcd had"),
+                _ if self.wrong_hashes.contains(index) => {
+                    format!("{name} has a different hash than etcd had")
+                }
                 _ if self.write_refusals.contains_key(index) => {
-                    format!("{name} accepts no write ({})", self.write_refusals[index])
+                    format!("{name} rejects writes ({})", self.write_refusals[index])
                 }
                 (
                     Ok(State {
@@ -256,14 +258,14 @@ impl Memory {
                 }
                 _ if *has_exited => format!("the member of {name} has exited"),
                 (Ok(State { in_charge: None, .. }), _) => {
-                    format!("{name} is stopped, because its data is not that of the others")
+                    format!("{name} is stopped, because its data differs from that of the other members")
                 }
                 (
                     Ok(State {
                         status: Err(cause), ..
                     }),
                     _,
-                ) => format!("{name} does not serve ({cause})"),
+                ) => format!("{name} is unhealthy ({cause})"),
                 (Ok(state), _) => format!("{name} runs {}", state.in_charge.map_or("nothing", Server::name)),
             }
         };
