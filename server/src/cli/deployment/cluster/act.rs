@@ -15,7 +15,7 @@ use super::reboot;
 use super::remote::api::{Answer, Api};
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
-use super::world::{Host, Intent, Role, RunState, Step, World};
+use super::world::{HostState, Intent, Role, RunState, Step, World};
 use crate::api::client::ServerHosts;
 use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::cli::deployment::setup::environment::{self, CLUSTER_STATE};
@@ -166,7 +166,7 @@ impl Cluster {
             .filter(|site| site.is_rejecting() && site.intent != Intent::Leave);
         World {
             directory: self.layout.quoted_path.clone(),
-            is_unfounded: self.layout.is_unfounded(),
+            lacks_bootstrap_record: self.layout.lacks_bootstrap_record(),
             binary_version: self.binary.version.clone(),
             undone_change,
             reverting_flags,
@@ -181,7 +181,7 @@ impl Cluster {
 
     /// Gives a machine that leaves the log's lines about the members. Otherwise an outdated copy of the
     /// directory would look current by that machine, and `pull` would not find the member's new one.
-    fn leave_forwarding_lines(&mut self, machine: usize) -> anyhow::Result<()> {
+    fn write_membership_changes(&mut self, machine: usize) -> anyhow::Result<()> {
         let lines = self
             .directory_log()
             .only(|change| matches!(change, Change::Member { .. }));
@@ -261,12 +261,12 @@ impl Cluster {
                 let now = self.now();
                 self.sites[machine].note_start(now);
             }
-            Step::Found(ref machines) => machines.iter().try_for_each(|machine| self.start(*machine))?,
-            Step::RecordFounding => {
+            Step::Bootstrap(ref machines) => machines.iter().try_for_each(|machine| self.start(*machine))?,
+            Step::RecordBootstrap => {
                 let names: Vec<_> = self.layout.present().map(|member| member.name.clone()).collect();
                 self.set(&names, CLUSTER_STATE, "existing")?;
             }
-            Step::Confirm(machine) => self.sites[machine].on_machine(Remote::drop_former)?,
+            Step::DropFallback(machine) => self.sites[machine].on_machine(Remote::drop_former)?,
             Step::RollBack(machine) => {
                 let wanted = self.sites[machine].wanted.clone();
                 self.sites[machine].on_machine(|remote, member| remote.roll_back(member, &wanted))?;
@@ -288,7 +288,7 @@ impl Cluster {
             }
             Step::UpdateMember(machine) => {
                 let site = &self.sites[machine];
-                let identity = world.machines[machine].host().and_then(Host::identity);
+                let identity = world.machines[machine].host().and_then(HostState::identity);
                 let id = &identity.expect("a member that serves has ids").member_id;
                 self.api
                     .update_member(&site.urls().grpc, id, &site.member.peer_urls)
@@ -299,7 +299,7 @@ impl Cluster {
                 self.sites[machine].on_machine(Remote::halt)?;
             }
             Step::SetAside(machine) => {
-                self.leave_forwarding_lines(machine)?;
+                self.write_membership_changes(machine)?;
                 self.sites[machine].note_stop();
                 self.sites[machine].on_machine(Remote::set_aside)?;
             }

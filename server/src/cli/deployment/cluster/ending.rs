@@ -7,7 +7,7 @@ use super::act::Cluster;
 use super::desired::{DesiredMember, Scope};
 use super::observe::Site;
 use super::remote::pause;
-use super::world::{Host, Intent, RunState, World};
+use super::world::{HostState, Intent, RunState, World};
 use crate::base::pem::{self, Kind};
 use crate::cli::common::output::CommandError;
 use crate::cli::deployment::setup::directory::Directory;
@@ -28,7 +28,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
 ///
 /// A member that runs with the setting keeps it. If `is_stopped` is false, the run has gone on without the
 /// members that failed, so a setting that any machine has stays for all.
-pub(super) fn take_back_settings(
+pub(super) fn revert_failed_settings(
     cluster: &Cluster,
     run_state: &RunState,
     is_stopped: bool,
@@ -167,7 +167,7 @@ fn has_expiring_client(report: &Report) -> bool {
 /// Prints the doctor's findings about the members that run in `world`. A fault among them is no error.
 pub(super) fn call_doctor(cluster: &Cluster, world: &World) -> Result<(), CommandError> {
     let sites = cluster.sites.iter().zip(&world.machines);
-    let running_sites = sites.filter(|(_, machine)| machine.host().is_some_and(Host::is_running));
+    let running_sites = sites.filter(|(_, machine)| machine.host().is_some_and(HostState::is_running));
     let mut words: Vec<_> = running_sites
         .map(|(site, _)| format!("--endpoints={}", site.urls().http))
         .collect();

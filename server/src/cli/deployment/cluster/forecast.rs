@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 
 use super::decide::{decide, restart_pauses_cluster};
 use super::world::{
-    Condition, Data, Entry, Fallback, Goal, Host, Identity, Intent, LogPosition, Machine, Next, Reach,
+    Condition, Data, Entry, Fallback, Goal, HostState, Identity, Intent, LogPosition, Machine, Next, Reach,
     Recovery, Role, RunState, Step, Suffrage, View, World,
 };
 
 /// Most steps that are predicted. A run takes fewer than ten for each of at most 64 members.
 const STEPS_MAX: usize = 1024;
 /// The condition of a simulated member from its start until [`Simulation::settle`] decides whether it serves.
-const JUST_STARTED: Condition = Condition::Idle(String::new());
+const JUST_STARTED: Condition = Condition::NotServing(String::new());
 
 /// The predicted course of a run.
 #[derive(Default)]
@@ -79,14 +79,14 @@ impl Simulation {
             .max_by_key(|(is_serving, view)| (*is_serving, view.applied_index));
         let identity = newest_report
             .map(|(_, view)| &view.identity)
-            .or(world.hosts().find_map(Host::identity));
+            .or(world.hosts().find_map(HostState::identity));
         let is_listed = |machine: &Machine| match machine.intent {
             // A joining machine is a member already if an interrupted run has given it data.
             Intent::Join if goal.recovery != Some(Recovery::Force) => {
-                machine.host().and_then(Host::identity).is_some()
+                machine.host().and_then(HostState::identity).is_some()
             }
             // A new cluster starts without its replicas, which are added afterwards.
-            _ => !(world.is_unfounded && machine.role == Role::Replica),
+            _ => !(world.lacks_bootstrap_record && machine.role == Role::Replica),
         };
         let members_from_directory = || {
             world
@@ -96,11 +96,11 @@ impl Simulation {
                 .map(entry_for)
                 .collect()
         };
-        let has_quorum = world.hosts().any(Host::is_serving);
-        let is_healthy = |host: &Host| {
+        let has_quorum = world.hosts().any(HostState::is_serving);
+        let is_healthy = |host: &HostState| {
             host.is_serving()
                 || host.is_in_transition()
-                || (!has_quorum && matches!(host.condition, Condition::Idle(_)))
+                || (!has_quorum && matches!(host.condition, Condition::NotServing(_)))
         };
         let machines = world.machines.iter().enumerate();
         Self {
@@ -126,9 +126,11 @@ impl Simulation {
                 host.unknown_peers = Vec::new();
             }
             Step::Start(machine) | Step::Reboot(machine) => self.start(machine),
-            Step::Found(ref machines) => machines.iter().for_each(|machine| self.start(*machine)),
-            Step::RecordFounding => self.record_founding(),
-            Step::Confirm(machine) | Step::RollBack(machine) => self.host(machine).fallback = Fallback::None,
+            Step::Bootstrap(ref machines) => machines.iter().for_each(|machine| self.start(*machine)),
+            Step::RecordBootstrap => self.record_bootstrap(),
+            Step::DropFallback(machine) | Step::RollBack(machine) => {
+                self.host(machine).fallback = Fallback::None
+            }
             Step::AddMember(machine) => {
                 let entry = entry_for(&self.world.machines[machine]);
                 let suffrage = if entry.suffrage == Suffrage::Voter {
@@ -169,7 +171,7 @@ impl Simulation {
                     .world
                     .machines
                     .iter()
-                    .filter(|machine| machine.host().and_then(Host::identity).is_some());
+                    .filter(|machine| machine.host().and_then(HostState::identity).is_some());
                 self.members = machines_with_data.map(entry_for).collect();
                 let identity = self
                     .world
@@ -184,9 +186,9 @@ impl Simulation {
         }
     }
 
-    fn host(&mut self, machine: usize) -> &mut Host {
+    fn host(&mut self, machine: usize) -> &mut HostState {
         match &mut self.world.machines[machine].reach {
-            Reach::Asked(host) => host,
+            Reach::Reachable(host) => host,
             Reach::Unreachable(_) | Reach::Foreign(_) => {
                 unreachable!("steps are taken on machines that were asked")
             }
@@ -194,10 +196,10 @@ impl Simulation {
     }
 
     /// Marks the cluster as founded. That changes `kelson.env`, which every machine then needs.
-    fn record_founding(&mut self) {
-        self.world.is_unfounded = false;
+    fn record_bootstrap(&mut self) {
+        self.world.lacks_bootstrap_record = false;
         for machine in &mut self.world.machines {
-            if let Reach::Asked(host) = &mut machine.reach
+            if let Reach::Reachable(host) = &mut machine.reach
                 && host.outdated.is_empty()
             {
                 host.outdated.push("kelson.env".to_owned());
@@ -280,7 +282,7 @@ impl Simulation {
                     ..host.view.take().unwrap_or_default()
                 });
             } else if host.is_serving() || host.condition == JUST_STARTED {
-                host.condition = Condition::Idle("it needs a quorum".to_owned());
+                host.condition = Condition::NotServing("it needs a quorum".to_owned());
             }
             host.is_settled = true;
         }
@@ -289,7 +291,7 @@ impl Simulation {
 
 /// Returns the entry that a member list would have for `machine`.
 fn entry_for(machine: &Machine) -> Entry {
-    let identity = machine.host().and_then(Host::identity);
+    let identity = machine.host().and_then(HostState::identity);
     Entry {
         id: identity.map_or_else(
             || format!("at {}", machine.peer_urls.join(",")),

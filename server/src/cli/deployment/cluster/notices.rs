@@ -9,7 +9,7 @@ use super::act::Cluster;
 use super::desired::Scope;
 use super::forecast::Forecast;
 use super::observe::Site;
-use super::world::{Host, Step, THE_BINARY, World};
+use super::world::{HostState, Step, THE_BINARY, World};
 use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::directory::Directory;
 use crate::cli::deployment::setup::revocation;
@@ -25,19 +25,19 @@ const CLIENTS_MAX: usize = 10;
 
 /// Returns the lines about the plan `forecast`, which begins in `world`.
 pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> Vec<String> {
-    let asked_sites = cluster
+    let reachable_sites = cluster
         .sites
         .iter()
         .zip(&world.machines)
         .filter(|(_, machine)| machine.host().is_some());
-    let sites: Vec<_> = asked_sites.map(|(site, _)| site).collect();
+    let sites: Vec<_> = reachable_sites.map(|(site, _)| site).collect();
     let mut lines = clients_after_restart(&sites, forecast);
     lines.extend(undelivered(&sites, &world.directory));
     lines.extend(revocations_beyond_scope(&sites, &world.directory));
     lines.extend(after_forced_start(&sites, forecast));
     lines.extend(unfinished_key_rotation(&sites, &world.directory));
     let gets_binary = |(step, world): &(Step, World)| {
-        let has_binary = |host: &Host| host.outdated.iter().any(|item| item == THE_BINARY);
+        let has_binary = |host: &HostState| host.outdated.iter().any(|item| item == THE_BINARY);
         matches!(*step, Step::Deliver(machine) if world.machines[machine].host().is_some_and(has_binary))
     };
     if forecast.steps.iter().any(gets_binary) {
@@ -181,7 +181,7 @@ fn unfinished_key_rotation(sites: &[&Site], quoted_path: &str) -> Option<String>
 fn clients_after_restart(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
     let stops_member = |(step, world): &(Step, World)| match *step {
         Step::Start(machine) | Step::Reboot(machine) | Step::Halt(machine) => {
-            world.machines[machine].host().is_some_and(Host::is_running)
+            world.machines[machine].host().is_some_and(HostState::is_running)
         }
         _ => false,
     };
@@ -213,7 +213,10 @@ fn clients_after_restart(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
     let verdict = lines
         .is_empty()
         .then(|| "No known client will be locked out.".to_owned());
-    let last_line: Vec<_> = verdict.into_iter().chain(limit_of_knowledge(&reports)).collect();
+    let last_line: Vec<_> = verdict
+        .into_iter()
+        .chain(incomplete_clients_caveat(&reports))
+        .collect();
     lines.extend((!last_line.is_empty()).then(|| last_line.join(" ")));
     lines
 }
@@ -259,7 +262,7 @@ fn refusal_of(client: &InUse<'_>, sites: &[&Site], now_ms: u64) -> Option<&'stat
 }
 
 /// Returns a sentence if the members of `reports` may not know every client of the last day.
-pub(super) fn limit_of_knowledge(reports: &[&Report]) -> Option<String> {
+pub(super) fn incomplete_clients_caveat(reports: &[&Report]) -> Option<String> {
     if let Some(report) = reports.iter().find(|report| {
         !report
             .client_certificates

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::forecast::Forecast;
 use super::world::{
-    ANOTHER_BINARY, Condition, Data, Host, Intent, Machine, Reach, Role, Step, THE_BINARY, World,
+    ANOTHER_BINARY, Condition, Data, HostState, Intent, Machine, Reach, Role, Step, THE_BINARY, World,
 };
 
 /// Returns the state of each machine, and the steps of `forecast`.
@@ -105,7 +105,7 @@ fn removal_while_serving(forecast: &Forecast) -> Option<String> {
             return None;
         };
         let serves_as_entry = |machine: &&Machine| {
-            machine.host().is_some_and(Host::is_serving)
+            machine.host().is_some_and(HostState::is_serving)
                 && entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url))
         };
         let name = &world.machines.iter().find(serves_as_entry)?.name;
@@ -186,8 +186,8 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
 
 fn state(machine: &Machine) -> String {
     let host = match &machine.reach {
-        Reach::Asked(host) => host,
-        Reach::Unreachable(cause) if machine.sighting.is_some() => {
+        Reach::Reachable(host) => host,
+        Reach::Unreachable(cause) if machine.direct_report.is_some() => {
             return format!("healthy, but unreachable over SSH: {cause}");
         }
         Reach::Unreachable(cause) => return format!("unreachable over SSH: {cause}"),
@@ -206,7 +206,7 @@ fn state(machine: &Machine) -> String {
                 None => format!("{role:8}  {}", view.version),
             }
         }
-        (Condition::Idle(cause), _) => format!("unhealthy: {cause}"),
+        (Condition::NotServing(cause), _) => format!("unhealthy: {cause}"),
         (Condition::Unknown(cause), _) => format!("does not respond: {cause}"),
         _ if host.data == Data::None => "empty".to_owned(),
         _ if host.was_removed => "stopped, because it was removed from the cluster".to_owned(),
@@ -245,7 +245,7 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
             host => format!("Restart {}: {}.", name(machine), host.restart_reasons.join(", ")),
         },
         Step::Reboot(machine) => format!("Stop {}, and reboot its host.", name(machine)),
-        Step::Found(ref machines) => {
+        Step::Bootstrap(ref machines) => {
             format!(
                 "Bootstrap a new, empty cluster on {}.",
                 machines
@@ -255,11 +255,11 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
                     .join(", ")
             )
         }
-        Step::RecordFounding => {
+        Step::RecordBootstrap => {
             "Record that the cluster is bootstrapped, so that empty members never bootstrap a second one."
                 .to_owned()
         }
-        Step::Confirm(_) => return None,
+        Step::DropFallback(_) => return None,
         Step::RollBack(machine) => format!("Roll back the settings and the binary of {}.", name(machine)),
         Step::AddMember(machine) => format!("Add {} to the cluster.", name(machine)),
         Step::RemoveMember(ref entry) => {

@@ -7,7 +7,7 @@ use super::act::Cluster;
 use super::desired::DesiredMember;
 use super::forecast::Forecast;
 use super::remote::machine::Dial;
-use super::world::{Data, Goal, Host, Intent, Step, World};
+use super::world::{Data, Goal, HostState, Intent, Step, World};
 use crate::cli::deployment::setup::environment::is_loopback;
 use crate::config::urls::Url;
 
@@ -24,7 +24,7 @@ pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result
             | Step::Reboot(machine)
             | Step::AddMember(machine)
             | Step::Restore(machine) => *machine == index,
-            Step::Found(machines) => machines.contains(&index),
+            Step::Bootstrap(machines) => machines.contains(&index),
             // The plan ends at the forced start, and the other members follow it.
             Step::Force(_) => world.machines[index].intent.is_managed(),
             _ => false,
@@ -91,7 +91,7 @@ pub(super) fn check_peer_ports(
     world: &World,
     forecast: &Forecast,
 ) -> anyhow::Result<Vec<String>> {
-    let serves = |index: &usize| world.machines[*index].host().is_some_and(Host::is_serving);
+    let serves = |index: &usize| world.machines[*index].host().is_some_and(HostState::is_serving);
     let (leaving, staying): (Vec<_>, Vec<_>) = (0..world.machines.len())
         .filter(serves)
         .partition(|index| world.machines[*index].intent == Intent::Leave);
@@ -158,11 +158,11 @@ pub(super) fn check_peer_ports(
 /// Checks that each machine has the free space that its steps need. Otherwise a disk could fill up halfway,
 /// while members are stopped. `snapshot_bytes` is the size of the snapshot to restore.
 pub(super) fn check_space(forecast: &Forecast, goal: &Goal, snapshot_bytes: u64) -> anyhow::Result<()> {
-    let database_bytes = |host: &Host| host.view.as_ref().map_or(0, |view| view.database_bytes);
+    let database_bytes = |host: &HostState| host.view.as_ref().map_or(0, |view| view.database_bytes);
     for (step, world) in &forecast.steps {
         let largest_database_bytes = world.hosts().map(database_bytes).max().unwrap_or(0);
         let (machines, needed_bytes) = match step {
-            Step::Found(machines) => (&machines[..], WAL_BYTES),
+            Step::Bootstrap(machines) => (&machines[..], WAL_BYTES),
             Step::AddMember(machine) => (std::slice::from_ref(machine), largest_database_bytes + WAL_BYTES),
             // A conversion writes a second copy of the database.
             Step::Start(machine) if goal.awaits_conversion => {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 
 use super::act::{Cluster, StepError};
-use super::decide::{decide, retreat};
+use super::decide::{decide, undo};
 use super::desired::Scope;
 use super::desired::record::Record;
 use super::forecast::Forecast;
 use super::observe::Unreachable;
 use super::remote::pause;
-use super::world::{Goal, Host, Intent, Next, Reach, Restarts, RunState, Step, World};
+use super::world::{Goal, HostState, Intent, Next, Reach, Restarts, RunState, Step, World};
 use super::{ending, notices, plan, preflight};
 use crate::base::key_text::printable;
 use crate::cli::common::output::{CommandError, print, say};
@@ -199,14 +199,14 @@ impl Run {
         sites.sort_by_key(|(site, _)| site.member.address.clone());
         for (site, machine) in sites {
             match &machine.reach {
-                Reach::Asked(_) => site.on_machine(|remote, _| remote.lock())?,
+                Reach::Reachable(_) => site.on_machine(|remote, _| remote.lock())?,
                 // The machine gets no lock, so it must stay out of the run even if it becomes free.
                 Reach::Foreign(cause) => {
                     site.remote = Err(Unreachable(cause.clone()));
-                    site.is_worth_calling = false;
+                    site.probes_without_ssh = false;
                 }
                 // Its member may have come back while the user was reading the plan.
-                Reach::Unreachable(_) => site.is_worth_calling |= self.goal.recovery.is_some(),
+                Reach::Unreachable(_) => site.probes_without_ssh |= self.goal.recovery.is_some(),
             }
         }
         let digests_at_plan: Vec<_> = self
@@ -258,7 +258,7 @@ impl Run {
         self.run_state.note_beginning(&before);
         let outcome = self.take_steps(may_act);
         // The user needs the cause of the run's own failure more than that of the retreat.
-        if let Err(cause) = self.retreat(&before, outcome.is_err()) {
+        if let Err(cause) = self.undo_temporary_changes(&before, outcome.is_err()) {
             say(&format!("kelson cluster: {}\n", printable(&cause.to_string())));
         }
         outcome
@@ -266,16 +266,16 @@ impl Run {
 
     /// Takes back what must not outlast a run that has begun in the world `before`. `has_failed` says that
     /// the run has stopped before its end.
-    fn retreat(&mut self, before: &World, has_failed: bool) -> Result<(), CommandError> {
+    fn undo_temporary_changes(&mut self, before: &World, has_failed: bool) -> Result<(), CommandError> {
         if has_failed {
             self.cluster.refresh();
         }
         let world = self.cluster.world();
         let restarts = match has_failed {
-            true => retreat::restarts(before, &world, &self.goal, &self.run_state),
+            true => undo::restarts(before, &world, &self.goal, &self.run_state),
             false => Vec::new(),
         };
-        let halts = retreat::halts(before, &world, &self.goal, &self.run_state);
+        let halts = undo::halts(before, &world, &self.goal, &self.run_state);
         for step in restarts.iter().chain(&halts) {
             tell(&format!(
                 "==> Undo: {}",
@@ -290,7 +290,7 @@ impl Run {
             self.cluster.refresh();
             self.await_settling();
         }
-        let variables = ending::take_back_settings(&self.cluster, &self.run_state, has_failed)?;
+        let variables = ending::revert_failed_settings(&self.cluster, &self.run_state, has_failed)?;
         variables.iter().try_for_each(|variable| {
             tell(&format!(
                 "==> Undo: Reset {variable} in the cluster directory to the hosts' value."
@@ -301,7 +301,7 @@ impl Run {
     /// Waits for some time while members are starting or electing.
     fn await_settling(&mut self) {
         let deadline = self.cluster.now() + SETTLE_TIMEOUT;
-        while self.cluster.world().hosts().any(Host::is_in_transition) && self.cluster.now() < deadline {
+        while self.cluster.world().hosts().any(HostState::is_in_transition) && self.cluster.now() < deadline {
             pause();
             self.cluster.refresh();
         }
@@ -376,7 +376,7 @@ impl Run {
     /// Prints the doctor's findings, and what the run could not do. Only the latter makes it fail.
     pub(super) fn conclude(&mut self, leftovers: &[String]) -> Result<(), CommandError> {
         let world = self.cluster.world();
-        if self.goal.restarts != Restarts::CopyOnly && world.hosts().any(Host::is_serving) {
+        if self.goal.restarts != Restarts::CopyOnly && world.hosts().any(HostState::is_serving) {
             // Until a member serves, a repeated recovery needs the record in order not to begin again.
             Record::delete(&self.cluster.root)?;
             ending::await_renewed_certificates(&mut self.cluster, &self.run_state);

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The element of [`Host::outdated`] for a machine that is to get the binary.
+/// The element of [`HostState::outdated`] for a machine that is to get the binary.
 pub(super) const THE_BINARY: &str = "the binary";
 
-/// The element of [`Host::restart_reasons`] for a member whose restart changes its binary.
+/// The element of [`HostState::restart_reasons`] for a member whose restart changes its binary.
 pub(super) const ANOTHER_BINARY: &str = "another binary";
 
 /// What the directory describes, and what was just observed.
@@ -15,7 +15,7 @@ pub(super) struct World {
     /// The cluster's directory as a word of a command line, for the remedies in messages.
     pub directory: String,
     /// Whether the directory lacks the record that its cluster has run.
-    pub is_unfounded: bool,
+    pub lacks_bootstrap_record: bool,
     /// The release of the binary that the run installs, if it is known.
     pub binary_version: Option<String>,
     /// The change that the directory lacks, and that the run would undo.
@@ -52,7 +52,7 @@ pub(super) struct Machine {
     pub reach: Reach,
     /// The report of a member that serves at the client URL, although its machine was not asked. It can only
     /// keep a step from being taken.
-    pub sighting: Option<View>,
+    pub direct_report: Option<View>,
 }
 
 /// A member's role according to its settings. A greater role is preferred where any member would do.
@@ -88,7 +88,7 @@ impl Intent {
 /// The outcome of asking a machine.
 #[derive(Clone, Debug)]
 pub(super) enum Reach {
-    Asked(Box<Host>),
+    Reachable(Box<HostState>),
     /// The machine cannot be asked, for this cause. Its member may be running.
     Unreachable(String),
     /// The machine runs another member or has another's data, as the text says.
@@ -97,7 +97,7 @@ pub(super) enum Reach {
 
 /// The state of a machine that has responded.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Host {
+pub(super) struct HostState {
     pub data: Data,
     pub condition: Condition,
     /// Whether the member has stopped making progress towards serving. Until then, its condition may be that
@@ -116,7 +116,7 @@ pub(super) struct Host {
     /// Whether the service starts when the machine boots.
     pub is_enabled: bool,
     /// Whether the machine's settings record that the cluster has run.
-    pub records_founding: bool,
+    pub has_bootstrap_record: bool,
     /// The members that the machine's settings list, and that the directory has never had. Their ids are
     /// empty.
     pub unknown_peers: Vec<Entry>,
@@ -167,7 +167,7 @@ pub(super) enum Condition {
     /// The member has just completed a linearizable read, and reports no stall.
     Serving,
     /// The member reports that it does not serve, for this cause.
-    Idle(String),
+    NotServing(String),
     /// The member runs, and there is no proof either way, for this cause. It may be frozen, or may refuse
     /// only this program.
     Unknown(String),
@@ -294,7 +294,7 @@ pub(super) struct RunState {
 impl RunState {
     /// Records which members serve in `world`, before the first step.
     pub(super) fn note_beginning(&mut self, world: &World) {
-        let serves = |index: &usize| world.machines[*index].host().is_some_and(Host::is_serving);
+        let serves = |index: &usize| world.machines[*index].host().is_some_and(HostState::is_serving);
         self.was_serving = (0..world.machines.len()).filter(serves).collect();
     }
 
@@ -305,7 +305,7 @@ impl RunState {
                 self.changed.insert(machine);
             }
             Step::Start(machine) | Step::Reboot(machine) => self.note_start(machine),
-            Step::Found(ref machines) => machines.iter().for_each(|machine| self.note_start(*machine)),
+            Step::Bootstrap(ref machines) => machines.iter().for_each(|machine| self.note_start(*machine)),
             Step::RollBack(machine) => {
                 self.rolled_back.insert(machine);
                 self.note_start(machine);
@@ -323,7 +323,7 @@ impl RunState {
                 self.survivor = Some(machine);
             }
             Step::Switch => self.has_switched = true,
-            Step::Upload(_) | Step::Confirm(_) | Step::RecordFounding => {}
+            Step::Upload(_) | Step::DropFallback(_) | Step::RecordBootstrap => {}
             Step::RemoveMember(_) | Step::UpdateMember(_) => {}
             Step::ReadLog(_) | Step::Restore(_) => {}
         }
@@ -347,11 +347,11 @@ pub(super) enum Step {
     /// Stop the member, reboot its machine, and wait until that is back and has started the member.
     Reboot(usize),
     /// Start these empty members of a new cluster together.
-    Found(Vec<usize>),
+    Bootstrap(Vec<usize>),
     /// Write into the directory that the cluster has run.
-    RecordFounding,
+    RecordBootstrap,
     /// Delete the former settings and binary.
-    Confirm(usize),
+    DropFallback(usize),
     /// Put the former settings and binary back, and start the member.
     RollBack(usize),
     /// Have the cluster add a member with the machine's peer URLs.
@@ -388,7 +388,7 @@ pub(super) enum Next {
 
 impl World {
     /// Returns the states of the machines that have responded.
-    pub(super) fn hosts(&self) -> impl Iterator<Item = &Host> {
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &HostState> {
         self.machines.iter().filter_map(Machine::host)
     }
 
@@ -424,9 +424,9 @@ impl World {
 
 impl Machine {
     /// Returns the machine's state, if it has responded and is this member's.
-    pub(super) fn host(&self) -> Option<&Host> {
+    pub(super) fn host(&self) -> Option<&HostState> {
         match &self.reach {
-            Reach::Asked(host) => Some(host),
+            Reach::Reachable(host) => Some(host),
             Reach::Unreachable(_) | Reach::Foreign(_) => None,
         }
     }
@@ -436,12 +436,12 @@ impl Machine {
         match self.host() {
             Some(host) if host.is_serving() => host.view.as_ref(),
             Some(_) => None,
-            None => self.sighting.as_ref(),
+            None => self.direct_report.as_ref(),
         }
     }
 }
 
-impl Host {
+impl HostState {
     pub(super) fn is_running(&self) -> bool {
         self.condition != Condition::Stopped
     }

@@ -218,7 +218,7 @@ fn connect_for_move(
 
     // After a move that has failed, the cluster still lists the member at an earlier address.
     let world = cluster.world();
-    let is_unasked = |url: &String| {
+    let is_unobserved = |url: &String| {
         !world
             .machines
             .iter()
@@ -236,7 +236,7 @@ fn connect_for_move(
         if former
             .peer_urls
             .iter()
-            .any(|url| listed_urls.contains(&url) && is_unasked(url))
+            .any(|url| listed_urls.contains(&url) && is_unobserved(url))
         {
             former_locations.push(location);
         }

@@ -65,7 +65,7 @@ fn is_unfinished(cluster: &Cluster) -> anyhow::Result<bool> {
     let mut is_unfinished = false;
     for (site, machine) in cluster.sites.iter().zip(cluster.world().machines) {
         let host = match &machine.reach {
-            Reach::Asked(host) => host,
+            Reach::Reachable(host) => host,
             Reach::Unreachable(cause) | Reach::Foreign(cause) => {
                 bail!(
                     "a rotation needs every member, but {} is unreachable over SSH: {cause}",

@@ -1,6 +1,6 @@
 //! When a machine gets the binary and its files, and when it gets the former ones back.
 
-use super::situation::{Asked, Situation, Standing};
+use super::situation::{Reachable, Situation, Standing};
 use super::{outcome, quorum, restarts};
 use crate::cli::deployment::cluster::world::{Condition, Fallback, Intent, Next, Restarts, Step};
 
@@ -18,74 +18,75 @@ pub(super) fn after_failure(situation: &Situation<'_>) -> Option<Next> {
 
 /// Whether a member that the run has started has failed for a cause of its own. No member can serve without a
 /// quorum, and a rollback for that cause could take back the change that repairs the cluster.
-pub(super) fn has_failed(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
-    let lacks_quorum = situation.serving_view.is_none() && matches!(asked.host.condition, Condition::Idle(_));
-    asked.host.failure.is_some() && !lacks_quorum
+pub(super) fn has_failed(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+    let lacks_quorum =
+        situation.serving_view.is_none() && matches!(reachable.host.condition, Condition::NotServing(_));
+    reachable.host.failure.is_some() && !lacks_quorum
 }
 
 /// Whether a machine still keeps the files from before a change.
-fn can_roll_back(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
-    asked.host.fallback != Fallback::None && !situation.run_state.rolled_back.contains(&asked.index)
+fn can_roll_back(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+    reachable.host.fallback != Fallback::None && !situation.run_state.rolled_back.contains(&reachable.index)
 }
 
 /// Returns a member that works without the change, and its failure with the change.
-fn victim_of_change<'a>(situation: &Situation<'a>) -> Option<(Asked<'a>, &'a String)> {
-    let works_without = |asked: &Asked<'_>| {
-        let host = asked.host;
+fn member_broken_by_change<'a>(situation: &Situation<'a>) -> Option<(Reachable<'a>, &'a String)> {
+    let works_without = |reachable: &Reachable<'_>| {
+        let host = reachable.host;
         let lacks_only_quorum = situation.serving_view.is_none()
-            && matches!(host.condition, Condition::Idle(_))
+            && matches!(host.condition, Condition::NotServing(_))
             && host.is_settled;
-        situation.run_state.was_serving.contains(&asked.index) || host.is_serving() || lacks_only_quorum
+        situation.run_state.was_serving.contains(&reachable.index) || host.is_serving() || lacks_only_quorum
     };
     let mut working_machines = situation.managed().filter(works_without);
-    working_machines.find_map(|asked| Some((asked, asked.host.failure_with_change.as_ref()?)))
+    working_machines.find_map(|reachable| Some((reachable, reachable.host.failure_with_change.as_ref()?)))
 }
 
 fn next_rollback(situation: &Situation<'_>) -> Option<Step> {
     let run_state = situation.run_state;
     // Once one member has failed, a stopped member with the same change would fail at its next start.
-    let would_fail = |asked: &Asked<'_>| {
-        victim_of_change(situation).is_some()
-            && run_state.changed.contains(&asked.index)
-            && !run_state.started.contains(&asked.index)
-            && !asked.host.is_running()
+    let would_fail = |reachable: &Reachable<'_>| {
+        member_broken_by_change(situation).is_some()
+            && run_state.changed.contains(&reachable.index)
+            && !run_state.started.contains(&reachable.index)
+            && !reachable.host.is_running()
             && situation.pending_recovery().is_none()
-            && situation.standing(*asked) == Standing::Member
+            && situation.standing(*reachable) == Standing::Member
     };
-    let needs_rollback = |asked: &Asked<'_>| {
-        can_roll_back(situation, *asked) && (has_failed(situation, *asked) || would_fail(asked))
+    let needs_rollback = |reachable: &Reachable<'_>| {
+        can_roll_back(situation, *reachable) && (has_failed(situation, *reachable) || would_fail(reachable))
     };
     // A rollback restarts the member, so it could take the quorum away like any other restart.
-    let asked = situation
+    let reachable = situation
         .managed()
         .filter(needs_rollback)
-        .find(|asked| quorum::may_stop(situation, *asked))?;
-    Some(Step::RollBack(asked.index))
+        .find(|reachable| quorum::may_stop(situation, *reachable))?;
+    Some(Step::RollBack(reachable.index))
 }
 
 /// Ends a run whose change has made a member fail, with that member's failure.
 fn end_after_rollback(situation: &Situation<'_>) -> Option<Next> {
     let run_state = situation.run_state;
-    let (victim, failure) = victim_of_change(situation)?;
-    let may_fail = |asked: &Asked<'_>| {
-        run_state.started.contains(&asked.index)
-            && can_roll_back(situation, *asked)
-            && asked.host.failure.is_none()
-            && (asked.host.is_in_transition() || !asked.host.is_running())
+    let (broken, failure) = member_broken_by_change(situation)?;
+    let may_fail = |reachable: &Reachable<'_>| {
+        run_state.started.contains(&reachable.index)
+            && can_roll_back(situation, *reachable)
+            && reachable.host.failure.is_none()
+            && (reachable.host.is_in_transition() || !reachable.host.is_running())
     };
     // If the run ended now, a member that fails a moment later would keep the change.
-    if let Some(asked) = situation.managed().find(may_fail) {
-        return Some(outcome::wait_for(asked));
+    if let Some(reachable) = situation.managed().find(may_fail) {
+        return Some(outcome::wait_for(reachable));
     }
     let names: Vec<_> = situation
         .managed()
-        .filter(|asked| run_state.rolled_back.contains(&asked.index))
-        .map(|asked| asked.machine.name.as_str())
+        .filter(|reachable| run_state.rolled_back.contains(&reachable.index))
+        .map(|reachable| reachable.machine.name.as_str())
         .collect();
     Some(Next::Refuse(format!(
         "{} {failure}. The settings and the binary were rolled back on {}. Correct the change, and run the \
          command again",
-        victim.machine.name,
+        broken.machine.name,
         names.join(", ")
     )))
 }
@@ -93,8 +94,9 @@ fn end_after_rollback(situation: &Situation<'_>) -> Option<Next> {
 /// Waits until a member that has got its former files back shows whether the change was the cause of its
 /// failure.
 fn wait_after_rollback(situation: &Situation<'_>) -> Option<Next> {
-    let is_undecided =
-        |asked: &Asked<'_>| asked.host.failure_with_change.is_some() && asked.host.failure.is_none();
+    let is_undecided = |reachable: &Reachable<'_>| {
+        reachable.host.failure_with_change.is_some() && reachable.host.failure.is_none()
+    };
     situation.managed().find(is_undecided).map(outcome::wait_for)
 }
 
@@ -102,29 +104,29 @@ fn wait_after_rollback(situation: &Situation<'_>) -> Option<Next> {
 /// does not count, unless it is new.
 fn end_without_rollback(situation: &Situation<'_>) -> Option<Next> {
     let run_state = situation.run_state;
-    let is_victim = |asked: &Asked<'_>| {
-        let is_new = asked.machine.intent != Intent::Keep || situation.world.is_unfounded;
+    let is_broken_by_change = |reachable: &Reachable<'_>| {
+        let is_new = reachable.machine.intent != Intent::Keep || situation.world.lacks_bootstrap_record;
         // A member that is stuck may be one that the quorum needs, and so keeps a change that can harm
         // others.
-        let keeps_change = can_roll_back(situation, *asked);
-        run_state.changed.contains(&asked.index)
+        let keeps_change = can_roll_back(situation, *reachable);
+        run_state.changed.contains(&reachable.index)
             && situation.pending_recovery().is_none()
-            && (run_state.was_serving.contains(&asked.index) || is_new || keeps_change)
+            && (run_state.was_serving.contains(&reachable.index) || is_new || keeps_change)
     };
-    let asked = situation
+    let reachable = situation
         .managed()
-        .find(|asked| has_failed(situation, *asked) && is_victim(asked))?;
-    let remedy = match situation.world.is_unfounded {
+        .find(|reachable| has_failed(situation, *reachable) && is_broken_by_change(reachable))?;
+    let remedy = match situation.world.lacks_bootstrap_record {
         true => String::new(),
         false => format!(
             ". If its data is lost, run {}",
-            situation.command("replace", &asked.machine.name)
+            situation.command("replace", &reachable.machine.name)
         ),
     };
     Some(Next::Refuse(format!(
         "{} {}. Correct the cause, and run the command again{remedy}",
-        asked.machine.name,
-        asked.host.failure.as_ref()?
+        reachable.machine.name,
+        reachable.host.failure.as_ref()?
     )))
 }
 
@@ -135,30 +137,33 @@ fn end_without_rollback(situation: &Situation<'_>) -> Option<Next> {
 pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
     let mut recipients = situation
         .managed()
-        .filter(|asked| is_recipient(situation, *asked));
-    let can_confirm =
-        |asked: &Asked<'_>| asked.host.is_serving() && asked.host.fallback == Fallback::Superseded;
+        .filter(|reachable| is_recipient(situation, *reachable));
+    let can_drop_fallback = |reachable: &Reachable<'_>| {
+        reachable.host.is_serving() && reachable.host.fallback == Fallback::Superseded
+    };
     // A change that needs a restart stays off a machine until that restart. Otherwise a crash would put the
     // change into effect.
-    let is_due = |asked: &Asked<'_>| {
-        let is_for_restart = asked.host.is_running() && restarts::is_due(situation, *asked);
-        !asked.host.outdated.is_empty() && (!is_for_restart || situation.pending_recovery().is_some())
+    let is_due = |reachable: &Reachable<'_>| {
+        let is_for_restart = reachable.host.is_running() && restarts::is_due(situation, *reachable);
+        !reachable.host.outdated.is_empty() && (!is_for_restart || situation.pending_recovery().is_some())
     };
     // Until the member serves with the new files, a rollback needs the former ones.
-    if let Some(asked) = situation.managed().find(can_confirm) {
-        return Some(Step::Confirm(asked.index));
+    if let Some(reachable) = situation.managed().find(can_drop_fallback) {
+        return Some(Step::DropFallback(reachable.index));
     }
-    if let Some(asked) = recipients.clone().find(|asked| asked.host.needs_upload) {
-        return Some(Step::Upload(asked.index));
+    if let Some(reachable) = recipients.clone().find(|reachable| reachable.host.needs_upload) {
+        return Some(Step::Upload(reachable.index));
     }
-    recipients.find(is_due).map(|asked| Step::Deliver(asked.index))
+    recipients
+        .find(is_due)
+        .map(|reachable| Step::Deliver(reachable.index))
 }
 
 /// Whether a machine may get files. An outdated directory may still have a member that was removed, whose
 /// machine must not get the keys again. A machine that was rolled back would fail again.
-fn is_recipient(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
-    let is_expected = situation.standing(asked) != Standing::Outside
-        || asked.machine.intent != Intent::Keep
+fn is_recipient(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+    let is_expected = situation.standing(reachable) != Standing::NotListed
+        || reachable.machine.intent != Intent::Keep
         || situation.goal.restarts == Restarts::CopyOnly;
-    is_expected && !situation.run_state.rolled_back.contains(&asked.index)
+    is_expected && !situation.run_state.rolled_back.contains(&reachable.index)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::situation::Situation;
-use super::{founding, recovery};
+use super::{bootstrap, recovery};
 use crate::cli::deployment::cluster::world::{Entry, Intent, Reach, Recovery, Restarts, View};
 
 /// Returns why the run must not go on, if there is a reason.
@@ -16,7 +16,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
         .or_else(|| two_clusters(situation))
         .or_else(|| unknown_member(situation))
         .or_else(|| recovery::refusal(situation))
-        .or_else(|| founding::refusal(situation))
+        .or_else(|| bootstrap::refusal(situation))
 }
 
 /// Refuses a run that needs status reports if the members will reject the workstation's certificate. Such a
@@ -40,8 +40,8 @@ fn unusable_machine(situation: &Situation<'_>) -> Option<String> {
         match &machine.reach {
             // A delivery would overwrite the other member's keys and settings.
             Reach::Foreign(cause) => Some(format!("{name}: {cause}")),
-            Reach::Asked(host) => host.obstacle.as_ref().map(|cause| format!("{name}: {cause}")),
-            Reach::Unreachable(cause) if machine.sighting.is_some() && machine.intent != Intent::Keep => Some(format!(
+            Reach::Reachable(host) => host.obstacle.as_ref().map(|cause| format!("{name}: {cause}")),
+            Reach::Unreachable(cause) if machine.direct_report.is_some() && machine.intent != Intent::Keep => Some(format!(
                 "{name} is healthy, but its host is unreachable over SSH: {cause}. Restore SSH access to the \
                  host, and run the command again"
             )),
@@ -80,19 +80,21 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
         return None;
     }
     // While a cluster serves, only serving members can conflict. Any other data is merely outdated.
-    let rivals = situation.asked().filter(|asked| match situation.serving_view {
-        Some(_) => asked.host.is_serving(),
-        None => asked.machine.intent.is_managed(),
-    });
+    let rivals = situation
+        .reachable()
+        .filter(|reachable| match situation.serving_view {
+            Some(_) => reachable.host.is_serving(),
+            None => reachable.machine.intent.is_managed(),
+        });
     let rivals: Vec<_> = rivals
-        .filter_map(|asked| Some((asked, asked.host.identity()?)))
+        .filter_map(|reachable| Some((reachable, reachable.host.identity()?)))
         .collect();
     let cluster_ids: BTreeSet<_> = rivals.iter().map(|(_, identity)| &identity.cluster_id).collect();
     // A forced cluster keeps its id, and no longer lists the others. So also look for a leader that does not
     // list another leader.
     let leaders: Vec<_> = rivals
         .iter()
-        .filter_map(|(asked, _)| asked.host.view.as_ref())
+        .filter_map(|(reachable, _)| reachable.host.view.as_ref())
         .filter(|view| view.is_leader)
         .collect();
     let lists_member = |view: &View, id: &str| view.members.iter().any(|entry| entry.id == id);
@@ -106,7 +108,7 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
     }
     let owners = rivals
         .iter()
-        .map(|(asked, identity)| format!("{} of {}", asked.machine.name, identity.cluster_id));
+        .map(|(reachable, identity)| format!("{} of {}", reachable.machine.name, identity.cluster_id));
     if situation.world.has_unfinished_restore && situation.serving_view.is_none() {
         return Some(format!(
             "a 'kelson cluster restore' is unfinished, so the hosts have data from two clusters ({}). Run \
@@ -189,7 +191,9 @@ fn unknown_member(situation: &Situation<'_>) -> Option<String> {
 /// Those may be a serving quorum that the run cannot see, and a delivery would erase the only sign of it. A
 /// run that can start a member goes on, because that member will report its list.
 fn peers_in_machine_settings<'a>(situation: &Situation<'a>) -> Vec<&'a Entry> {
-    let can_start = situation.asked().any(|asked| asked.host.identity().is_some());
+    let can_start = situation
+        .reachable()
+        .any(|reachable| reachable.host.identity().is_some());
     if situation.serving_view.is_some() || (can_start && situation.pending_recovery().is_none()) {
         return Vec::new();
     }
@@ -203,7 +207,7 @@ fn peers_in_machine_settings<'a>(situation: &Situation<'a>) -> Vec<&'a Entry> {
     };
     situation
         .managed()
-        .flat_map(|asked| &asked.host.unknown_peers)
+        .flat_map(|reachable| &reachable.host.unknown_peers)
         .filter(is_unknown)
         .collect()
 }

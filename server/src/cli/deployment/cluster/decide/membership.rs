@@ -1,7 +1,7 @@
 //! Removes and adds the members that the command line names, one at a time.
 
 use super::quorum::{can_spare, connected_voters, majority, serving_without, voter_count};
-use super::situation::{Asked, Situation, Standing};
+use super::situation::{Reachable, Situation, Standing};
 use super::{outcome, restarts};
 use crate::cli::deployment::cluster::world::{Condition, Entry, Intent, Role, Step, Suffrage};
 
@@ -9,8 +9,11 @@ use crate::cli::deployment::cluster::world::{Condition, Entry, Intent, Role, Ste
 pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
     // Without a serving member, every list may be outdated, and data that looks surplus may be the last copy.
     situation.serving_view?;
-    if let Some(asked) = situation.managed().find(|asked| is_stray(situation, *asked)) {
-        return Some(Step::SetAside(asked.index));
+    if let Some(reachable) = situation
+        .managed()
+        .find(|reachable| is_stray(situation, *reachable))
+    {
+        return Some(Step::SetAside(reachable.index));
     }
     // Removals come first. The cluster refuses a second member with the same peer URL, and a lost voter would
     // count towards the larger quorum.
@@ -18,15 +21,16 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
         return removal(situation, entry);
     }
     // Only now is a leaving member's data set aside. Until its removal, the quorum may need it back.
-    let has_left = |asked: &Asked<'_>| asked.machine.intent == Intent::Leave && asked.host.is_in_use();
-    if let Some(asked) = situation.asked().find(has_left) {
-        return Some(Step::SetAside(asked.index));
+    let has_left =
+        |reachable: &Reachable<'_>| reachable.machine.intent == Intent::Leave && reachable.host.is_in_use();
+    if let Some(reachable) = situation.reachable().find(has_left) {
+        return Some(Step::SetAside(reachable.index));
     }
-    let asked = next_to_add(situation).filter(|asked| can_add(situation, *asked))?;
-    Some(match asked.host.is_in_use() {
+    let reachable = next_to_add(situation).filter(|reachable| can_add(situation, *reachable))?;
+    Some(match reachable.host.is_in_use() {
         // On its old data, the member would start with its old id, which the cluster refuses.
-        true => Step::SetAside(asked.index),
-        false => Step::AddMember(asked.index),
+        true => Step::SetAside(reachable.index),
+        false => Step::AddMember(reachable.index),
     })
 }
 
@@ -39,21 +43,21 @@ fn removal(situation: &Situation<'_>, entry: &Entry) -> Option<Step> {
     if !can_remove(situation, entry) {
         return None;
     }
-    let serves_as_entry = |asked: &Asked<'_>| {
-        asked.machine.intent == Intent::Leave
-            && situation.entry(asked.machine) == Some(entry)
-            && asked.host.is_serving()
+    let serves_as_entry = |reachable: &Reachable<'_>| {
+        reachable.machine.intent == Intent::Leave
+            && situation.entry(reachable.machine) == Some(entry)
+            && reachable.host.is_serving()
     };
-    match situation.asked().find(serves_as_entry) {
-        Some(asked) if can_spare(situation, asked.index) => Some(Step::Halt(asked.index)),
-        Some(_) if others_are_coming(situation) => None,
+    match situation.reachable().find(serves_as_entry) {
+        Some(reachable) if can_spare(situation, reachable.index) => Some(Step::Halt(reachable.index)),
+        Some(_) if has_pending_starts(situation) => None,
         _ => Some(Step::RemoveMember(entry.clone())),
     }
 }
 
 /// Whether the run has a member to start, or to wait for.
-fn others_are_coming(situation: &Situation<'_>) -> bool {
-    restarts::of_idle(situation).is_some() || restarts::wait_for_started(situation).is_some()
+fn has_pending_starts(situation: &Situation<'_>) -> bool {
+    restarts::next_not_serving(situation).is_some() || restarts::wait_for_started(situation).is_some()
 }
 
 /// Returns why a change that the command line asks for cannot be made.
@@ -72,7 +76,7 @@ pub(super) fn unmet(situation: &Situation<'_>) -> Option<String> {
             ));
         }
         (Some(entry), _) => format!("without {}", entry.label()),
-        (None, Some(asked)) => format!("with {}", asked.machine.name),
+        (None, Some(reachable)) => format!("with {}", reachable.machine.name),
         (None, None) => return None,
     };
     Some(format!(
@@ -87,28 +91,28 @@ pub(super) fn unmet(situation: &Situation<'_>) -> Option<String> {
 ///
 /// A member that serves, or is on its way to, is spared. So a repeated command does not remove the
 /// replacement.
-pub(super) fn awaits_replacement(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
+pub(super) fn awaits_replacement(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     let run_state = situation.run_state;
-    let is_spared =
-        asked.host.is_serving() || (asked.host.is_in_transition() && asked.host.identity().is_some());
-    asked.machine.intent == Intent::Replace
+    let is_spared = reachable.host.is_serving()
+        || (reachable.host.is_in_transition() && reachable.host.identity().is_some());
+    reachable.machine.intent == Intent::Replace
         && !is_spared
-        && !run_state.added.contains(&asked.index)
-        && !run_state.started.contains(&asked.index)
+        && !run_state.added.contains(&reachable.index)
+        && !run_state.started.contains(&reachable.index)
 }
 
 /// Whether a machine has a member that the serving cluster does not list, such as one that a recovery has
 /// left out. Several of those would form a second cluster. Disabling them is not enough, because a run starts
 /// the machines that have data once no member serves.
-fn is_stray(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
-    let is_out_of_service = match asked.host.condition {
+fn is_stray(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+    let is_out_of_service = match reachable.host.condition {
         Condition::Stopped => true,
-        Condition::Idle(_) => asked.host.is_settled && !asked.host.has_missing_files(),
+        Condition::NotServing(_) => reachable.host.is_settled && !reachable.host.has_missing_files(),
         Condition::Serving | Condition::Unknown(_) => false,
     };
-    asked.machine.intent == Intent::Keep
-        && situation.standing(asked) == Standing::Outside
-        && asked.host.identity().is_some()
+    reachable.machine.intent == Intent::Keep
+        && situation.standing(reachable) == Standing::NotListed
+        && reachable.host.identity().is_some()
         && is_out_of_service
 }
 
@@ -118,22 +122,22 @@ fn next_to_remove<'a>(situation: &Situation<'a>) -> Option<&'a Entry> {
     let is_excluded =
         |entry: &&Entry| situation.is_excluded(entry) && !situation.is_in_directory(view, entry);
     let mut machines_to_replace = situation
-        .asked()
-        .filter(|asked| awaits_replacement(situation, *asked));
+        .reachable()
+        .filter(|reachable| awaits_replacement(situation, *reachable));
     view.members
         .iter()
         .find(is_excluded)
-        .or_else(|| machines_to_replace.find_map(|asked| situation.entry(asked.machine)))
+        .or_else(|| machines_to_replace.find_map(|reachable| situation.entry(reachable.machine)))
 }
 
 /// Returns a machine whose member is to be added. Voters come first, because they make the cluster safer.
-fn next_to_add<'a>(situation: &Situation<'a>) -> Option<Asked<'a>> {
+fn next_to_add<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
     let joining_machines = situation
-        .asked()
-        .filter(|asked| matches!(asked.machine.intent, Intent::Join | Intent::Replace));
+        .reachable()
+        .filter(|reachable| matches!(reachable.machine.intent, Intent::Join | Intent::Replace));
     joining_machines
-        .filter(|asked| situation.standing(*asked) == Standing::Outside)
-        .min_by_key(|asked| asked.machine.role == Role::Replica)
+        .filter(|reachable| situation.standing(*reachable) == Standing::NotListed)
+        .min_by_key(|reachable| reachable.machine.role == Role::Replica)
 }
 
 /// Whether the voters that serve are a quorum of the cluster without `entry`. Otherwise that cluster could
@@ -153,12 +157,14 @@ pub(super) fn can_remove(situation: &Situation<'_>, entry: &Entry) -> bool {
 /// The serving voters must be a quorum of the larger cluster. Otherwise a failure of the new member would
 /// stop all writes. A single voter is exempt, because it could never grow otherwise. An earlier addition
 /// finishes first, because its member is not counted as a voter yet.
-fn can_add(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
-    let is_joining = |other: Asked<'_>| {
+fn can_add(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+    let is_joining = |other: Reachable<'_>| {
         // An interrupted run may have added a member without starting it.
-        let is_invited = other.machine.intent.is_managed() && situation.standing(other) == Standing::Invited;
-        let is_starting =
-            other.host.is_in_transition() || situation.run_state.added.contains(&other.index) || is_invited;
+        let was_never_started =
+            other.machine.intent.is_managed() && situation.standing(other) == Standing::Unstarted;
+        let is_starting = other.host.is_in_transition()
+            || situation.run_state.added.contains(&other.index)
+            || was_never_started;
         situation.entry(other.machine).is_some()
             && !other.host.is_serving()
             && other.host.failure.is_none()
@@ -168,9 +174,10 @@ fn can_add(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
     let serving = serving_without(situation, None);
     // The leader needs as many connected voters for a replica as for a voter. So a replica waits for the
     // voters that the run starts anyway. After that, the voters that ssh does not reach count too.
-    let takes_replica = asked.machine.role == Role::Replica
-        && !others_are_coming(situation)
+    let takes_replica = reachable.machine.role == Role::Replica
+        && !has_pending_starts(situation)
         && serving >= majority(voters)
         && (situation.world.skips_reconfig_check || connected_voters(situation) >= majority(voters + 1));
-    !situation.asked().any(is_joining) && (voters == 1 || serving >= majority(voters + 1) || takes_replica)
+    !situation.reachable().any(is_joining)
+        && (voters == 1 || serving >= majority(voters + 1) || takes_replica)
 }

@@ -2,11 +2,11 @@
 //!
 //! `situation.rs` relates the machines to the member list, and `quorum.rs` finds the members that the cluster
 //! can spare. `preconditions.rs` asserts that a chosen step is safe. Each other file has the rules of one
-//! concern. `retreat.rs` says what a run takes back when it ends, and `tests/` runs those rules against a
+//! concern. `undo.rs` says what a run takes back when it ends, and `tests/` runs those rules against a
 //! model of machines.
 
+mod bootstrap;
 mod delivery;
-mod founding;
 mod guards;
 mod membership;
 mod outcome;
@@ -14,10 +14,10 @@ mod preconditions;
 mod quorum;
 mod recovery;
 mod restarts;
-pub(super) mod retreat;
 mod situation;
 #[cfg(test)]
 mod tests;
+pub(super) mod undo;
 
 use self::situation::Situation;
 use super::world::{Goal, Next, Restarts, RunState, World};
@@ -41,7 +41,7 @@ fn apply_rules(situation: &Situation<'_>) -> Next {
         // cluster.
         .or_else(|| recovery::halt_of_moved(situation).map(Next::Do))
         // Otherwise a delivery could give a machine settings that bootstrap a second cluster.
-        .or_else(|| founding::record(situation).map(Next::Do))
+        .or_else(|| bootstrap::record(situation).map(Next::Do))
         .or_else(|| delivery::next(situation).map(Next::Do));
     if situation.goal.restarts == Restarts::CopyOnly {
         return preparation.unwrap_or_else(|| Next::Done(outcome::unreachable(situation)));
@@ -49,14 +49,14 @@ fn apply_rules(situation: &Situation<'_>) -> Next {
     preparation
         // The rules below would start the old cluster again, which a recovery has just stopped.
         .or_else(|| recovery::next(situation))
-        .or_else(|| founding::next(situation))
+        .or_else(|| bootstrap::next(situation))
         // A lost member counts towards the size of the quorum, and blocks restarts until it is removed.
         .or_else(|| membership::next(situation).map(Next::Do))
         // Each member that comes back lets the cluster spare another one.
-        .or_else(|| restarts::of_idle(situation).map(Next::Do))
+        .or_else(|| restarts::next_not_serving(situation).map(Next::Do))
         // Without the wait, a bad change would stop a second member before the first one has failed.
         .or_else(|| restarts::wait_for_started(situation))
-        .or_else(|| restarts::of_serving(situation))
+        .or_else(|| restarts::next_serving(situation))
         .unwrap_or_else(|| outcome::of(situation))
 }
 

@@ -1,9 +1,9 @@
 //! How a run ends once no step is left, and the descriptions of members that do not serve.
 
-use super::situation::{Asked, Situation, Standing};
+use super::situation::{Reachable, Situation, Standing};
 use super::{membership, quorum};
 use crate::cli::deployment::cluster::world::{
-    Condition, Data, Entry, Host, Intent, Machine, Next, Reach, Restarts, Suffrage,
+    Condition, Data, Entry, HostState, Intent, Machine, Next, Reach, Restarts, Suffrage,
 };
 
 /// What to do about a member that is running, but that the workstation cannot query.
@@ -13,23 +13,35 @@ const REJECTION_REMEDY: &str =
 /// Waits for what may still change by itself, and then lists what differs from the directory.
 pub(super) fn of(situation: &Situation<'_>) -> Next {
     // Otherwise the run would advise replacing a member that is only starting.
-    if let Some(asked) = situation.asked().find(|asked| asked.host.is_in_transition()) {
-        return wait_for(asked);
+    if let Some(reachable) = situation
+        .reachable()
+        .find(|reachable| reachable.host.is_in_transition())
+    {
+        return wait_for(reachable);
     }
     if let Some(cause) = membership::unmet(situation) {
         return Next::Refuse(cause);
     }
     // A user who saw the rotation succeed could discard the old key while data still needs it.
-    let is_converting = |asked: &Asked<'_>| {
-        asked.host.is_serving() && asked.host.view.as_ref().is_some_and(|view| view.is_converting)
+    let is_converting = |reachable: &Reachable<'_>| {
+        reachable.host.is_serving()
+            && reachable
+                .host
+                .view
+                .as_ref()
+                .is_some_and(|view| view.is_converting)
     };
     if situation.goal.awaits_conversion
-        && let Some(asked) = situation.managed().find(is_converting)
+        && let Some(reachable) = situation.managed().find(is_converting)
     {
-        return Next::Wait(format!("{} to re-encrypt its data", asked.machine.name));
+        return Next::Wait(format!("{} to re-encrypt its data", reachable.machine.name));
     }
     let mut leftovers = unreachable(situation);
-    leftovers.extend(situation.managed().filter_map(|asked| leftover(situation, asked)));
+    leftovers.extend(
+        situation
+            .managed()
+            .filter_map(|reachable| leftover(situation, reachable)),
+    );
     if situation.serving_view.is_none() {
         leftovers.push(no_quorum(situation));
     }
@@ -40,10 +52,12 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
 pub(super) fn unreachable(situation: &Situation<'_>) -> Vec<String> {
     let line = |machine: &Machine| match &machine.reach {
         // The cause is then likely the workstation's, and a replacement would need a quorum anyway.
-        Reach::Unreachable(cause) if machine.intent.is_managed() && situation.asked().next().is_none() => {
+        Reach::Unreachable(cause)
+            if machine.intent.is_managed() && situation.reachable().next().is_none() =>
+        {
             Some(format!("{} is unreachable over SSH: {cause}", machine.name))
         }
-        Reach::Unreachable(cause) if machine.intent.is_managed() && machine.sighting.is_some() => {
+        Reach::Unreachable(cause) if machine.intent.is_managed() && machine.direct_report.is_some() => {
             Some(format!(
                 "{} is healthy, but its host is unreachable over SSH: {cause}. Restore SSH access to the \
                  host, and run the command again",
@@ -62,9 +76,9 @@ pub(super) fn unreachable(situation: &Situation<'_>) -> Vec<String> {
 }
 
 /// Returns how a machine still differs from the directory, and the remedy.
-fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
-    let name = &asked.machine.name;
-    let host = asked.host;
+fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<String> {
+    let name = &reachable.machine.name;
+    let host = reachable.host;
     let replace_command = match situation.serving_view {
         Some(_) => situation.command("replace", name),
         None => format!(
@@ -72,25 +86,25 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
             situation.command("replace", name)
         ),
     };
-    Some(match situation.standing(asked) {
-        Standing::Outside if situation.serving_view.is_none() => {
+    Some(match situation.standing(reachable) {
+        Standing::NotListed if situation.serving_view.is_none() => {
             format!("{name} was removed from the cluster, so it is not started. Run {replace_command}")
         }
-        Standing::Outside => format!(
+        Standing::NotListed => format!(
             "{name} is in the cluster directory, but is not a member of the cluster. Run {} or {}",
             situation.command("add", name),
             situation.command("remove", name)
         ),
-        Standing::Lost if host.data == Data::None && host.failure.is_none() => {
+        Standing::DataLost if host.data == Data::None && host.failure.is_none() => {
             format!(
                 "{name} has no data. If its volume is not mounted, mount it and run the command again. \
                  Otherwise run {replace_command}"
             )
         }
-        Standing::Lost if host.failure.is_none() => {
+        Standing::DataLost if host.failure.is_none() => {
             format!("{name} has data that is incomplete or outdated. Run {replace_command}")
         }
-        _ if is_restartable(situation, asked) => format!(
+        _ if is_restartable(situation, reachable) => format!(
             "{name} {}. 'journalctl -u kelson' on its host may show the cause. If the member hangs, restart \
              it with {}",
             state(host),
@@ -100,11 +114,11 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
         _ if situation.world.lockout.is_some() && matches!(host.condition, Condition::Unknown(_)) => {
             return None;
         }
-        _ if rejects_workstation(situation, asked.machine) => {
+        _ if rejects_workstation(situation, reachable.machine) => {
             format!("{name} {}. It may be healthy. {REJECTION_REMEDY}", state(host))
         }
         // The member may lack only a quorum. Advice to replace it could cost the last good copy of the data.
-        _ if situation.serving_view.is_none() && matches!(host.condition, Condition::Idle(_)) => {
+        _ if situation.serving_view.is_none() && matches!(host.condition, Condition::NotServing(_)) => {
             format!(
                 "{name} {}. 'journalctl -u kelson' on its host has details",
                 state(host)
@@ -121,7 +135,7 @@ fn leftover(situation: &Situation<'_>, asked: Asked<'_>) -> Option<String> {
             situation.command("apply", "")
         ),
         _ if host.restart_reasons.is_empty() || situation.goal.restarts == Restarts::Stopped => return None,
-        _ if situation.run_state.started.contains(&asked.index) => format!(
+        _ if situation.run_state.started.contains(&reachable.index) => format!(
             "{name} differs from the cluster directory after its restart ({}). 'systemctl cat kelson' on its \
              host shows what overrides the settings",
             host.restart_reasons.join(", ")
@@ -148,7 +162,7 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
             describe_non_serving(situation)
         );
     }
-    if situation.asked().next().is_none() {
+    if situation.reachable().next().is_none() {
         return format!(
             "no host is reachable over SSH, so the state of the cluster is unknown. Check that you can log \
              in to the addresses in cluster.env as the SSH_USER of that file. If the members have changed, \
@@ -165,9 +179,9 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
         Some(_) => "delete unfinished.json in the cluster directory, and run the command again".to_owned(),
         None => format!("run {}", situation.command("recover", "")),
     };
-    let first_advice = restart_of_hung(situation)
-        .or_else(|| return_of_leaver(situation))
-        .or_else(|| return_of_unlisted_voter(situation))
+    let first_advice = advice_to_restart_hung(situation)
+        .or_else(|| advice_to_readd_leaving_member(situation))
+        .or_else(|| advice_to_readd_unlisted_voter(situation))
         .map(|advice| advice + ". ")
         .unwrap_or_default();
     format!(
@@ -178,11 +192,13 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
 
 /// Returns the advice to take back a member that an unfinished removal has stopped, if there is one. The
 /// quorum may need its vote.
-fn return_of_leaver(situation: &Situation<'_>) -> Option<String> {
-    let is_leaver = |asked: &Asked<'_>| {
-        asked.machine.intent == Intent::Leave && !asked.host.is_running() && asked.host.identity().is_some()
+fn advice_to_readd_leaving_member(situation: &Situation<'_>) -> Option<String> {
+    let is_leaver = |reachable: &Reachable<'_>| {
+        reachable.machine.intent == Intent::Leave
+            && !reachable.host.is_running()
+            && reachable.host.identity().is_some()
     };
-    let name = &situation.asked().find(is_leaver)?.machine.name;
+    let name = &situation.reachable().find(is_leaver)?.machine.name;
     Some(format!(
         "{name} still has its data, so first add it back with {}",
         situation.command("add", &format!("{name}=ADDRESS"))
@@ -192,7 +208,7 @@ fn return_of_leaver(situation: &Situation<'_>) -> Option<String> {
 /// Returns the advice to take back a voter that the cluster has and the directory lacks, if there is one. An
 /// interrupted removal leaves such a member stopped and with its data, and only the command that removes it
 /// asks its machine.
-fn return_of_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
+fn advice_to_readd_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
     let view = situation.newest_view()?;
     let is_unlisted = |entry: &&Entry| {
         entry.suffrage == Suffrage::Voter
@@ -209,11 +225,13 @@ fn return_of_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
 
 /// Returns the advice to restart the members that hang, if there are any. It loses nothing, so it precedes
 /// every other remedy.
-pub(super) fn restart_of_hung(situation: &Situation<'_>) -> Option<String> {
+pub(super) fn advice_to_restart_hung(situation: &Situation<'_>) -> Option<String> {
     let hung_machines = situation
         .managed()
-        .filter(|asked| is_restartable(situation, *asked));
-    let names: Vec<_> = hung_machines.map(|asked| asked.machine.name.as_str()).collect();
+        .filter(|reachable| is_restartable(situation, *reachable));
+    let names: Vec<_> = hung_machines
+        .map(|reachable| reachable.machine.name.as_str())
+        .collect();
     (!names.is_empty()).then(|| {
         format!(
             "First restart the unresponsive members with {}",
@@ -223,13 +241,13 @@ pub(super) fn restart_of_hung(situation: &Situation<'_>) -> Option<String> {
 }
 
 /// Whether a member hangs, and a restart is safe and has not been tried in this run.
-fn is_restartable(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
-    asked.host.is_hung()
+fn is_restartable(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+    reachable.host.is_hung()
         && situation.world.lockout.is_none()
-        && !rejects_workstation(situation, asked.machine)
-        && !situation.run_state.started.contains(&asked.index)
-        && situation.standing(asked) == Standing::Member
-        && quorum::may_stop(situation, asked)
+        && !rejects_workstation(situation, reachable.machine)
+        && !situation.run_state.started.contains(&reachable.index)
+        && situation.standing(reachable) == Standing::Member
+        && quorum::may_stop(situation, reachable)
 }
 
 fn rejects_workstation(situation: &Situation<'_>, machine: &Machine) -> bool {
@@ -241,15 +259,15 @@ fn rejects_workstation(situation: &Situation<'_>, machine: &Machine) -> bool {
 pub(super) fn halted_rollout(
     situation: &Situation<'_>,
     machine: &Machine,
-    remaining: &[Asked<'_>],
+    remaining: &[Reachable<'_>],
 ) -> String {
     let finding = match &machine.reach {
-        Reach::Asked(host) => state(host),
+        Reach::Reachable(host) => state(host),
         Reach::Unreachable(cause) | Reach::Foreign(cause) => format!("is unreachable over SSH ({cause})"),
     };
     let names: Vec<_> = remaining
         .iter()
-        .map(|asked| asked.machine.name.as_str())
+        .map(|reachable| reachable.machine.name.as_str())
         .collect();
     let advice = match rejects_workstation(situation, machine) {
         true => REJECTION_REMEDY,
@@ -276,8 +294,8 @@ pub(super) fn describe_non_serving(situation: &Situation<'_>) -> String {
             && situation.entry(machine).is_none()
     };
     let describe = |machine: &Machine| match &machine.reach {
-        Reach::Asked(host) if host.is_serving() || is_outside(machine) => None,
-        Reach::Asked(host) => Some(format!("{} {}", machine.name, state(host))),
+        Reach::Reachable(host) if host.is_serving() || is_outside(machine) => None,
+        Reach::Reachable(host) => Some(format!("{} {}", machine.name, state(host))),
         Reach::Unreachable(cause) | Reach::Foreign(cause) => {
             Some(format!("{} is unreachable over SSH ({cause})", machine.name))
         }
@@ -298,7 +316,7 @@ pub(super) fn remedy(situation: &Situation<'_>) -> String {
         matches!(machine.intent, Intent::Keep | Intent::Skip) && machine.serving_view().is_none()
     };
     let repair =
-        restart_of_hung(situation).unwrap_or_else(|| "Repair the unhealthy members first".to_owned());
+        advice_to_restart_hung(situation).unwrap_or_else(|| "Repair the unhealthy members first".to_owned());
     match situation.world.machines.iter().find(is_absent) {
         Some(machine) if rejects_workstation(situation, machine) => REJECTION_REMEDY.to_owned(),
         Some(machine) => format!(
@@ -310,21 +328,21 @@ pub(super) fn remedy(situation: &Situation<'_>) -> String {
 }
 
 /// Returns the wait for a member to serve.
-pub(super) fn wait_for(asked: Asked<'_>) -> Next {
-    Next::Wait(match &asked.host.condition {
-        Condition::Idle(cause) => format!("{} to become healthy ({cause})", asked.machine.name),
-        _ => format!("{} to become healthy", asked.machine.name),
+pub(super) fn wait_for(reachable: Reachable<'_>) -> Next {
+    Next::Wait(match &reachable.host.condition {
+        Condition::NotServing(cause) => format!("{} to become healthy ({cause})", reachable.machine.name),
+        _ => format!("{} to become healthy", reachable.machine.name),
     })
 }
 
 /// Describes a member in words that follow its name, such as `is stopped`.
-fn state(host: &Host) -> String {
+fn state(host: &HostState) -> String {
     match (&host.failure, &host.condition) {
         (Some(failure), _) => failure.clone(),
         (None, Condition::Stopped) if host.data == Data::None => "has no data".to_owned(),
         (None, Condition::Stopped) => "is stopped".to_owned(),
         (None, Condition::Serving) => "is healthy".to_owned(),
-        (None, Condition::Idle(cause)) => format!("is unhealthy ({cause})"),
+        (None, Condition::NotServing(cause)) => format!("is unhealthy ({cause})"),
         (None, Condition::Unknown(cause)) => format!("is running, but does not respond ({cause})"),
     }
 }

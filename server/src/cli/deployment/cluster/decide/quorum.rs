@@ -3,7 +3,7 @@
 //! A member counts as serving only if its machine was asked. A run holds a lock on each such machine, so two
 //! runs can never both count a quorum.
 
-use super::situation::{Asked, Situation};
+use super::situation::{Reachable, Situation};
 use crate::cli::deployment::cluster::world::{Condition, Entry, Intent, Role, Suffrage, View};
 
 /// Returns the size of a quorum among `voters`.
@@ -41,10 +41,10 @@ pub(super) fn votes(situation: &Situation<'_>, machine: usize) -> bool {
 /// `absent_member`, and that could elect no leader without it.
 pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&Entry>) -> usize {
     let serving_machines = situation
-        .asked()
-        .filter(|asked| asked.host.is_serving() && votes(situation, asked.index));
+        .reachable()
+        .filter(|reachable| reachable.host.is_serving() && votes(situation, reachable.index));
     let mut views: Vec<&View> = serving_machines
-        .filter_map(|asked| asked.host.view.as_ref())
+        .filter_map(|reachable| reachable.host.view.as_ref())
         .collect();
     views
         .retain(|view| absent_member.is_none_or(|absent_member| absent_member.id != view.identity.member_id));
@@ -60,9 +60,11 @@ pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&
 /// Returns the most voters that a serving member is connected to, whether or not their machines were asked.
 pub(super) fn connected_voters(situation: &Situation<'_>) -> usize {
     let is_connected_voter = |entry: &&Entry| entry.suffrage == Suffrage::Voter && entry.is_connected;
-    let serving_machines = situation.asked().filter(|asked| asked.host.is_serving());
+    let serving_machines = situation
+        .reachable()
+        .filter(|reachable| reachable.host.is_serving());
     serving_machines
-        .filter_map(|asked| asked.host.view.as_ref())
+        .filter_map(|reachable| reachable.host.view.as_ref())
         .map(|view| view.members.iter().filter(is_connected_voter).count())
         .max()
         .unwrap_or(0)
@@ -75,7 +77,7 @@ pub(super) fn can_spare(situation: &Situation<'_>, machine: usize) -> bool {
 }
 
 /// Whether the member of a machine may be stopped for a restart.
-pub(super) fn may_stop(situation: &Situation<'_>, Asked { index, machine, host }: Asked<'_>) -> bool {
+pub(super) fn may_stop(situation: &Situation<'_>, Reachable { index, machine, host }: Reachable<'_>) -> bool {
     if !host.is_running() || can_spare(situation, index) {
         return true;
     }
@@ -88,7 +90,7 @@ pub(super) fn may_stop(situation: &Situation<'_>, Asked { index, machine, host }
         // During an election, a member that the quorum needs looks like one that does not serve.
         _ if !host.is_settled => false,
         // The member itself reports that it does not serve, and the restart may be its repair.
-        Condition::Stopped | Condition::Idle(_) => true,
+        Condition::Stopped | Condition::NotServing(_) => true,
         // A member that ignores this program may still vote. It is stopped only if no serving member is
         // connected to it, or if too few voters run for any quorum.
         Condition::Unknown(_) => match situation.entry(machine) {
@@ -103,9 +105,14 @@ pub(super) fn may_stop(situation: &Situation<'_>, Asked { index, machine, host }
 /// Returns the number of voters that are seen to run, and have not reported that they do not serve.
 pub(super) fn possibly_serving(situation: &Situation<'_>) -> usize {
     situation
-        .asked()
-        .filter(|asked| votes(situation, asked.index))
-        .filter(|asked| matches!(asked.host.condition, Condition::Serving | Condition::Unknown(_)))
+        .reachable()
+        .filter(|reachable| votes(situation, reachable.index))
+        .filter(|reachable| {
+            matches!(
+                reachable.host.condition,
+                Condition::Serving | Condition::Unknown(_)
+            )
+        })
         .count()
 }
 
@@ -119,9 +126,11 @@ fn unobserved_voters(situation: &Situation<'_>) -> usize {
 
 /// Whether any serving member has a connection to the member `entry`.
 fn has_serving_peer(situation: &Situation<'_>, entry: &Entry) -> bool {
-    let serving_machines = situation.asked().filter(|asked| asked.host.is_serving());
+    let serving_machines = situation
+        .reachable()
+        .filter(|reachable| reachable.host.is_serving());
     serving_machines
-        .filter_map(|asked| asked.host.view.as_ref())
+        .filter_map(|reachable| reachable.host.view.as_ref())
         .any(|view| is_connected(view, &entry.id))
 }
 

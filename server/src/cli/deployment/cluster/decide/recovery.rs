@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use super::outcome;
 use super::quorum::{majority, possibly_serving, voter_count, votes};
-use super::situation::{Asked, Situation};
+use super::situation::{Reachable, Situation};
 use crate::cli::deployment::cluster::world::{
-    Condition, Data, Entry, Host, Intent, Machine, Next, Recovery, Role, Step, Suffrage, View,
+    Condition, Data, Entry, HostState, Intent, Machine, Next, Recovery, Role, Step, Suffrage, View,
 };
 
 /// Refuses a recovery while members that it cannot stop serve as a quorum. They would go on acknowledging
@@ -24,7 +24,10 @@ pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
             .filter(|entry| entry.suffrage == Suffrage::Voter);
         let keeps_running = |entry: &&Entry| {
             let is_up = entry.is_connected || entry.id == view.identity.member_id;
-            is_up && !situation.asked().any(|asked| runs(asked, view, entry))
+            is_up
+                && !situation
+                    .reachable()
+                    .any(|reachable| runs(reachable, view, entry))
         };
         let names: Vec<_> = voters.clone().filter(keeps_running).map(Entry::label).collect();
         (names.len() >= majority(voters.count())).then(|| {
@@ -41,9 +44,9 @@ pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
 
 /// Whether a machine is that of the member `entry` of `view`. One that has a copy of its disk at another
 /// address is not, unless it serves there.
-fn runs(asked: Asked<'_>, view: &View, entry: &Entry) -> bool {
-    (!asked.machine.has_moved || asked.host.is_serving())
-        && Situation::entry_in(view, asked.machine) == Some(entry)
+fn runs(reachable: Reachable<'_>, view: &View, entry: &Entry) -> bool {
+    (!reachable.machine.has_moved || reachable.host.is_serving())
+        && Situation::entry_in(view, reachable.machine) == Some(entry)
 }
 
 /// Whether a machine's member cannot take part in the old cluster, because the others do not know its
@@ -56,15 +59,15 @@ fn has_moved(situation: &Situation<'_>, machine: &Machine) -> bool {
 /// forced.
 pub(super) fn halt_of_moved(situation: &Situation<'_>) -> Option<Step> {
     situation.pending_recovery()?;
-    let is_next = |asked: &Asked<'_>| {
-        asked.machine.has_moved
-            && !situation.run_state.halted.contains(&asked.index)
-            && situation.run_state.survivor != Some(asked.index)
+    let is_next = |reachable: &Reachable<'_>| {
+        reachable.machine.has_moved
+            && !situation.run_state.halted.contains(&reachable.index)
+            && situation.run_state.survivor != Some(reachable.index)
     };
     situation
-        .asked()
+        .reachable()
         .find(is_next)
-        .map(|asked| Step::Halt(asked.index))
+        .map(|reachable| Step::Halt(reachable.index))
 }
 
 /// Refuses to force a cluster while that would lose writes without need.
@@ -85,7 +88,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     };
     let quorum = majority(voter_count(situation) + uncounted_members(situation));
     let surviving_voters: Vec<_> = survivors(situation)
-        .filter(|asked| votes(situation, asked.index) && can_rejoin(situation, *asked))
+        .filter(|reachable| votes(situation, reachable.index) && can_rejoin(situation, *reachable))
         .collect();
     if situation.world.serving_views().next().is_some() {
         // A forced start would stop a working cluster, which can replace its lost members without loss.
@@ -93,11 +96,14 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             "the cluster has a quorum, so there is nothing to force. {} shows what its members need",
             situation.command("apply", "--dry-run")
         ))
-    } else if let Some(asked) = situation.asked().find(|asked| asked.host.has_missing_files()) {
+    } else if let Some(reachable) = situation
+        .reachable()
+        .find(|reachable| reachable.host.has_missing_files())
+    {
         // The recovery would stop that process, and the kernel would then free the deleted files.
         Some(format!(
             "the files of {} were deleted, and its process may hold the last copy of the data; see docs/recovery.md#files-were-deleted",
-            asked.machine.name
+            reachable.machine.name
         ))
     } else if surviving_voters.len() >= quorum {
         // A quorum elects a leader with every acknowledged write, which a forced start cannot guarantee.
@@ -105,7 +111,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             "{} have their data and are a quorum, so the cluster can resume without data loss. {}. If the \
              data of a member is corrupt, add --without NAME{cleanup_advice}",
             names(&surviving_voters).join(", "),
-            outcome::restart_of_hung(situation).unwrap_or_else(|| format!(
+            outcome::advice_to_restart_hung(situation).unwrap_or_else(|| format!(
                 "Start them with {}, and repair the network between them",
                 situation.command("apply", "")
             ))
@@ -117,7 +123,10 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             outcome::describe_non_serving(situation)
         ))
     } else if survivors(situation).next().is_none() {
-        let caution = match situation.asked().any(|asked| asked.host.data == Data::Incomplete) {
+        let caution = match situation
+            .reachable()
+            .any(|reachable| reachable.host.data == Data::Incomplete)
+        {
             true => {
                 " that can be forced. If a host has etcd's files, first see docs/migration.md#a-machine-is-lost"
             }
@@ -158,8 +167,8 @@ fn uncounted_members(situation: &Situation<'_>) -> usize {
 }
 
 /// Whether a survivor could be part of a quorum of the old cluster, if it were started.
-fn can_rejoin(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
-    !has_moved(situation, asked.machine) && !asked.host.is_retired()
+fn can_rejoin(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+    !has_moved(situation, reachable.machine) && !reachable.host.is_retired()
 }
 
 /// Finds a quorum of the old cluster that has come back since a survivor was chosen, and may have
@@ -174,13 +183,16 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
     {
         return None;
     }
-    let is_back = |asked: &Asked<'_>| {
-        let has_data = asked.machine.intent.is_managed() && matches!(asked.host.data, Data::Of(_));
-        let may_serve = matches!(asked.host.condition, Condition::Serving | Condition::Unknown(_));
-        let could_vote = asked.machine.role != Role::Replica && !has_moved(situation, asked.machine);
-        asked.index != index && could_vote && (has_data || may_serve)
+    let is_back = |reachable: &Reachable<'_>| {
+        let has_data = reachable.machine.intent.is_managed() && matches!(reachable.host.data, Data::Of(_));
+        let may_serve = matches!(
+            reachable.host.condition,
+            Condition::Serving | Condition::Unknown(_)
+        );
+        let could_vote = reachable.machine.role != Role::Replica && !has_moved(situation, reachable.machine);
+        reachable.index != index && could_vote && (has_data || may_serve)
     };
-    let returned_voters: Vec<_> = situation.asked().filter(is_back).collect();
+    let returned_voters: Vec<_> = situation.reachable().filter(is_back).collect();
     // A forced survivor reports only itself, so the directory gives the size of the old cluster.
     let voters = situation
         .world
@@ -204,12 +216,15 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
     })
 }
 
-fn names<'a>(machines: &[Asked<'a>]) -> Vec<&'a str> {
-    machines.iter().map(|asked| asked.machine.name.as_str()).collect()
+fn names<'a>(machines: &[Reachable<'a>]) -> Vec<&'a str> {
+    machines
+        .iter()
+        .map(|reachable| reachable.machine.name.as_str())
+        .collect()
 }
 
 /// Whether a member reports that it is the only member of its cluster.
-fn is_alone(host: &Host) -> bool {
+fn is_alone(host: &HostState) -> bool {
     host.view.as_ref().is_some_and(|view| view.members.len() == 1)
 }
 
@@ -227,42 +242,43 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
 /// Returns the next step of a restore whose data gets `cluster_id`. All members stop first. Otherwise the old
 /// cluster would go on acknowledging writes that the restore discards.
 fn restore(situation: &Situation<'_>, cluster_id: &str) -> Step {
-    let data_step = |asked: Asked<'_>| match &asked.host.data {
+    let data_step = |reachable: Reachable<'_>| match &reachable.host.data {
         // This machine is done. Another restore on it would never let the run end.
         Data::Of(identity) if identity.cluster_id == cluster_id => None,
         // The machine gets the settings with the new place only once the old place has no data.
-        Data::Of(_) | Data::Incomplete if asked.host.changes_data_directory => {
-            Some(Step::SetAside(asked.index))
+        Data::Of(_) | Data::Incomplete if reachable.host.changes_data_directory => {
+            Some(Step::SetAside(reachable.index))
         }
-        _ if asked.machine.intent.is_managed() && asked.machine.role != Role::Replica => {
-            Some(Step::Restore(asked.index))
+        _ if reachable.machine.intent.is_managed() && reachable.machine.role != Role::Replica => {
+            Some(Step::Restore(reachable.index))
         }
         Data::None => None,
         // After the switch, a replica or a member that is left out could be started on its old data.
-        Data::Of(_) | Data::Incomplete => Some(Step::SetAside(asked.index)),
+        Data::Of(_) | Data::Incomplete => Some(Step::SetAside(reachable.index)),
     };
     // A machine with data can refuse the new revision. If it does so first, no data has changed yet.
-    let (with_data, empty): (Vec<_>, Vec<_>) =
-        situation.asked().partition(|asked| asked.host.data != Data::None);
+    let (with_data, empty): (Vec<_>, Vec<_>) = situation
+        .reachable()
+        .partition(|reachable| reachable.host.data != Data::None);
     halt_all_but(situation, None)
         .or_else(|| with_data.into_iter().chain(empty).find_map(data_step))
         .unwrap_or(Step::Switch)
 }
 
 /// Returns the machines from which a cluster can be forced.
-fn survivors<'a>(situation: &Situation<'a>) -> impl Iterator<Item = Asked<'a>> + Clone + use<'a> {
+fn survivors<'a>(situation: &Situation<'a>) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
     situation
         .managed()
-        .filter(|asked| matches!(asked.host.data, Data::Of(_)))
+        .filter(|reachable| matches!(reachable.host.data, Data::Of(_)))
 }
 
 /// Returns the survivor that is known to be forced. The record alone does not show that, because it is
 /// written first.
-fn forced_survivor<'a>(situation: &Situation<'a>) -> Option<Asked<'a>> {
+fn forced_survivor<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
     let run_state = situation.run_state;
-    survivors(situation).find(|asked| {
-        run_state.survivor == Some(asked.index)
-            && (run_state.forced == Some(asked.index) || is_alone(asked.host))
+    survivors(situation).find(|reachable| {
+        run_state.survivor == Some(reachable.index)
+            && (run_state.forced == Some(reachable.index) || is_alone(reachable.host))
     })
 }
 
@@ -277,27 +293,29 @@ fn choose_survivor(situation: &Situation<'_>) -> Next {
         .iter()
         .all(|index| situation.world.machines[*index].has_moved);
     if is_checking_for_quorum {
-        let is_untried = |asked: &Asked<'_>| {
+        let is_untried = |reachable: &Reachable<'_>| {
             // Only the survivor's report shows whether an interrupted run has forced it.
-            let may_be_forced_unseen =
-                run_state.survivor == Some(asked.index) && asked.host.is_hung() && asked.host.view.is_none();
-            let may_have_quorum = can_rejoin(situation, *asked) || run_state.survivor == Some(asked.index);
-            (!asked.host.is_running() || may_be_forced_unseen)
+            let may_be_forced_unseen = run_state.survivor == Some(reachable.index)
+                && reachable.host.is_hung()
+                && reachable.host.view.is_none();
+            let may_have_quorum =
+                can_rejoin(situation, *reachable) || run_state.survivor == Some(reachable.index);
+            (!reachable.host.is_running() || may_be_forced_unseen)
                 && may_have_quorum
-                && !run_state.started.contains(&asked.index)
+                && !run_state.started.contains(&reachable.index)
         };
-        if let Some(asked) = survivors(situation).find(is_untried) {
-            return Next::Do(Step::Start(asked.index));
+        if let Some(reachable) = survivors(situation).find(is_untried) {
+            return Next::Do(Step::Start(reachable.index));
         }
-        let is_undecided = |asked: &Asked<'_>| {
-            let is_starting = run_state.started.contains(&asked.index)
-                && !matches!(asked.host.condition, Condition::Idle(_));
-            asked.host.failure.is_none() && (is_starting || asked.host.is_in_transition())
+        let is_undecided = |reachable: &Reachable<'_>| {
+            let is_starting = run_state.started.contains(&reachable.index)
+                && !matches!(reachable.host.condition, Condition::NotServing(_));
+            reachable.host.failure.is_none() && (is_starting || reachable.host.is_in_transition())
         };
-        if let Some(asked) = survivors(situation).find(is_undecided) {
+        if let Some(reachable) = survivors(situation).find(is_undecided) {
             return Next::Wait(format!(
                 "{} to find out whether it has a quorum",
-                asked.machine.name
+                reachable.machine.name
             ));
         }
     }
@@ -306,17 +324,17 @@ fn choose_survivor(situation: &Situation<'_>) -> Next {
         return Next::Do(halt);
     }
     if let Some(unread_survivor) =
-        survivors(situation).find(|asked| !run_state.log_ends.contains_key(&asked.index))
+        survivors(situation).find(|reachable| !run_state.log_ends.contains_key(&reachable.index))
     {
         return Next::Do(Step::ReadLog(unread_survivor.index));
     }
     // An older log could lack acknowledged writes. Among equal logs a voter wins, because it keeps its role.
     // A member that was removed comes last, because its log may be that of a cluster which was given up.
-    let newest_survivor = survivors(situation).max_by_key(|asked| {
+    let newest_survivor = survivors(situation).max_by_key(|reachable| {
         (
-            !asked.host.was_removed,
-            run_state.log_ends.get(&asked.index),
-            asked.machine.role,
+            !reachable.host.was_removed,
+            run_state.log_ends.get(&reachable.index),
+            reachable.machine.role,
         )
     });
     Next::Do(Step::Force(
@@ -325,7 +343,7 @@ fn choose_survivor(situation: &Situation<'_>) -> Next {
 }
 
 /// Returns the next step after the forced start of `survivor`.
-fn force(situation: &Situation<'_>, survivor: Asked<'_>) -> Next {
+fn force(situation: &Situation<'_>, survivor: Reachable<'_>) -> Next {
     let name = &survivor.machine.name;
     // The others keep their data until the survivor serves. If it fails, one of them can still be forced.
     if survivor.host.is_serving() {
@@ -333,12 +351,14 @@ fn force(situation: &Situation<'_>, survivor: Asked<'_>) -> Next {
         if situation.is_listed_elsewhere(survivor.machine) {
             return Next::Do(Step::UpdateMember(survivor.index));
         }
-        let is_left_over = |asked: &Asked<'_>| asked.index != survivor.index && asked.host.data != Data::None;
+        let is_left_over = |reachable: &Reachable<'_>| {
+            reachable.index != survivor.index && reachable.host.data != Data::None
+        };
         return Next::Do(
             situation
-                .asked()
+                .reachable()
                 .find(is_left_over)
-                .map_or(Step::Switch, |asked| Step::SetAside(asked.index)),
+                .map_or(Step::Switch, |reachable| Step::SetAside(reachable.index)),
         );
     }
     match (&survivor.host.failure, situation.run_state.forced) {
@@ -357,8 +377,11 @@ fn force(situation: &Situation<'_>, survivor: Asked<'_>) -> Next {
 /// Returns the step that halts the next machine other than `exception`. A stopped member is halted too,
 /// because systemd or a reboot could start it on the old data.
 fn halt_all_but(situation: &Situation<'_>, exception: Option<usize>) -> Option<Step> {
-    let may_run =
-        |asked: &Asked<'_>| asked.host.is_running() || !situation.run_state.halted.contains(&asked.index);
-    let mut others = situation.asked().filter(|asked| Some(asked.index) != exception);
-    others.find(may_run).map(|asked| Step::Halt(asked.index))
+    let may_run = |reachable: &Reachable<'_>| {
+        reachable.host.is_running() || !situation.run_state.halted.contains(&reachable.index)
+    };
+    let mut others = situation
+        .reachable()
+        .filter(|reachable| Some(reachable.index) != exception);
+    others.find(may_run).map(|reachable| Step::Halt(reachable.index))
 }

@@ -1,89 +1,96 @@
 //! Which member starts or restarts next: first those that do not serve, together, and then the others one at
 //! a time.
 
-use super::situation::{Asked, Situation, Standing};
+use super::situation::{Reachable, Situation, Standing};
 use super::{membership, outcome, quorum};
 use crate::cli::deployment::cluster::world::{Condition, Intent, Machine, Next, Restarts, Step};
 
 /// Whether a running member is still to be restarted in this run.
-pub(super) fn is_due(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
+pub(super) fn is_due(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     let is_wanted = match situation.goal.restarts {
         Restarts::CopyOnly | Restarts::Stopped => false,
-        Restarts::StoppedOrChanged => !asked.host.restart_reasons.is_empty(),
+        Restarts::StoppedOrChanged => !reachable.host.restart_reasons.is_empty(),
         Restarts::All => true,
     };
     let run_state = situation.run_state;
     // A member starts once in a run. Otherwise a difference that no restart removes would restart it forever.
     // A forced survivor starts once more, to drop `ETCD_FORCE_NEW_CLUSTER`.
     let may_start_in_this_run =
-        !run_state.started.contains(&asked.index) || run_state.forced == Some(asked.index);
-    is_wanted && may_start_in_this_run && may_run(situation, asked)
+        !run_state.started.contains(&reachable.index) || run_state.forced == Some(reachable.index);
+    is_wanted && may_start_in_this_run && may_run(situation, reachable)
 }
 
 /// Whether a machine has a member that the cluster expects, and that the run is not about to replace. A
 /// member that has lost its data must not start, because it no longer knows its vote and its log.
-fn may_run(situation: &Situation<'_>, asked: Asked<'_>) -> bool {
+fn may_run(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     // The founders of a new cluster run before they have data.
-    let is_founding = situation.world.is_unfounded && asked.host.is_running();
-    (is_founding || matches!(situation.standing(asked), Standing::Member | Standing::Invited))
-        && !membership::awaits_replacement(situation, asked)
+    let is_bootstrapping = situation.world.lacks_bootstrap_record && reachable.host.is_running();
+    (is_bootstrapping
+        || matches!(
+            situation.standing(reachable),
+            Standing::Member | Standing::Unstarted
+        ))
+        && !membership::awaits_replacement(situation, reachable)
 }
 
 /// Starts a member that does not serve. No wait follows, because each of them may need the others for a
 /// quorum.
-pub(super) fn of_idle(situation: &Situation<'_>) -> Option<Step> {
-    let is_next = |asked: &Asked<'_>| match asked.host.condition {
+pub(super) fn next_not_serving(situation: &Situation<'_>) -> Option<Step> {
+    let is_next = |reachable: &Reachable<'_>| match reachable.host.condition {
         Condition::Serving => false,
         Condition::Stopped => {
-            !situation.run_state.started.contains(&asked.index) && may_run(situation, *asked)
+            !situation.run_state.started.contains(&reachable.index) && may_run(situation, *reachable)
         }
-        Condition::Idle(_) | Condition::Unknown(_) => {
+        Condition::NotServing(_) | Condition::Unknown(_) => {
             // A process whose files were deleted may hold the last copy of the data.
-            is_due(situation, *asked)
-                && quorum::may_stop(situation, *asked)
-                && !asked.host.has_missing_files()
+            is_due(situation, *reachable)
+                && quorum::may_stop(situation, *reachable)
+                && !reachable.host.has_missing_files()
         }
     };
     situation
         .managed()
         .find(is_next)
-        .map(|asked| restart(situation, asked))
+        .map(|reachable| restart(situation, reachable))
 }
 
 /// Waits until each member that the run has started serves or has failed.
 pub(super) fn wait_for_started(situation: &Situation<'_>) -> Option<Next> {
     let running_voters = situation
-        .asked()
-        .filter(|asked| asked.host.is_running() && quorum::votes(situation, asked.index));
+        .reachable()
+        .filter(|reachable| reachable.host.is_running() && quorum::votes(situation, reachable.index));
     // With too few voters running, no member can come to serve, and the wait would only time out.
     let lacks_running_quorum = situation.serving_view.is_none()
         && running_voters.count() < quorum::majority(quorum::voter_count(situation));
-    let is_awaited = |asked: &Asked<'_>| {
-        let has_ended = asked.host.is_serving()
-            || asked.host.failure.is_some()
-            || (lacks_running_quorum && asked.host.is_settled);
-        situation.run_state.started.contains(&asked.index) && !has_ended
+    let is_awaited = |reachable: &Reachable<'_>| {
+        let has_ended = reachable.host.is_serving()
+            || reachable.host.failure.is_some()
+            || (lacks_running_quorum && reachable.host.is_settled);
+        situation.run_state.started.contains(&reachable.index) && !has_ended
     };
-    let asked = situation.managed().find(is_awaited)?;
-    Some(outcome::wait_for(asked))
+    let reachable = situation.managed().find(is_awaited)?;
+    Some(outcome::wait_for(reachable))
 }
 
 /// Restarts a member that serves, if the cluster can spare it. The leader is last, so that the leadership
 /// moves only once.
-pub(super) fn of_serving(situation: &Situation<'_>) -> Option<Next> {
+pub(super) fn next_serving(situation: &Situation<'_>) -> Option<Next> {
     let mut machines_to_restart: Vec<_> = situation
         .managed()
-        .filter(|asked| asked.host.is_running() && is_due(situation, *asked))
+        .filter(|reachable| reachable.host.is_running() && is_due(situation, *reachable))
         .collect();
-    machines_to_restart.sort_by_key(|asked| {
+    machines_to_restart.sort_by_key(|reachable| {
         (
-            asked.host.is_serving(),
-            asked.host.view.as_ref().is_some_and(|view| view.is_leader),
+            reachable.host.is_serving(),
+            reachable.host.view.as_ref().is_some_and(|view| view.is_leader),
         )
     });
     let first = *machines_to_restart.first()?;
     // A member that is starting may be about to complete the quorum. A refusal now would be premature.
-    if let Some(unsettled_machine) = situation.asked().find(|asked| asked.host.is_in_transition()) {
+    if let Some(unsettled_machine) = situation
+        .reachable()
+        .find(|reachable| reachable.host.is_in_transition())
+    {
         return Some(outcome::wait_for(unsettled_machine));
     }
     // The quorum of five voters could spare a second member, but whatever broke the first would break it too.
@@ -91,11 +98,11 @@ pub(super) fn of_serving(situation: &Situation<'_>) -> Option<Next> {
         return (!situation.changes_members())
             .then(|| Next::Refuse(outcome::halted_rollout(situation, machine, &machines_to_restart)));
     }
-    if let Some(asked) = machines_to_restart
+    if let Some(reachable) = machines_to_restart
         .iter()
-        .find(|asked| quorum::may_stop(situation, **asked))
+        .find(|reachable| quorum::may_stop(situation, **reachable))
     {
-        return Some(Next::Do(restart(situation, *asked)));
+        return Some(Next::Do(restart(situation, *reachable)));
     }
     // A refusal would also cancel an `add`, `remove` or `replace`, which may be the repair that the restart
     // needs. Such a command only reports the restarts that it has left out.
@@ -129,10 +136,10 @@ fn lost_during_run<'a>(situation: &Situation<'a>) -> Option<&'a Machine> {
 
 /// Returns the next step of a restart. The files arrive first. Otherwise the member would start with the old
 /// ones.
-fn restart(situation: &Situation<'_>, asked: Asked<'_>) -> Step {
-    match asked.host.outdated.is_empty() {
-        true if situation.goal.reboots => Step::Reboot(asked.index),
-        true => Step::Start(asked.index),
-        false => Step::Deliver(asked.index),
+fn restart(situation: &Situation<'_>, reachable: Reachable<'_>) -> Step {
+    match reachable.host.outdated.is_empty() {
+        true if situation.goal.reboots => Step::Reboot(reachable.index),
+        true => Step::Start(reachable.index),
+        false => Step::Deliver(reachable.index),
     }
 }

@@ -1,7 +1,7 @@
 //! [`Situation`]: the inputs of a decision, and how the machines relate to the cluster's member list.
 
 use crate::cli::deployment::cluster::world::{
-    Data, Entry, Goal, Host, Intent, Machine, Recovery, RunState, View, World,
+    Data, Entry, Goal, HostState, Intent, Machine, Recovery, RunState, View, World,
 };
 
 /// The inputs of one decision.
@@ -16,10 +16,10 @@ pub(super) struct Situation<'a> {
 
 /// A machine that has responded over ssh, with its index in [`World::machines`] and its observed state.
 #[derive(Clone, Copy)]
-pub(super) struct Asked<'a> {
+pub(super) struct Reachable<'a> {
     pub index: usize,
     pub machine: &'a Machine,
-    pub host: &'a Host,
+    pub host: &'a HostState,
 }
 
 /// What a machine is to the cluster.
@@ -29,11 +29,11 @@ pub(super) enum Standing {
     /// not known to be removed.
     Member,
     /// The cluster lists a member at its address that has never served, and it has no data.
-    Invited,
+    Unstarted,
     /// The machine lacks the data of its member.
-    Lost,
+    DataLost,
     /// The cluster lists no member for it.
-    Outside,
+    NotListed,
 }
 
 impl<'a> Situation<'a> {
@@ -51,10 +51,10 @@ impl<'a> Situation<'a> {
     }
 
     /// Returns the machines that have responded.
-    pub(super) fn asked(&self) -> impl Iterator<Item = Asked<'a>> + Clone + use<'a> {
+    pub(super) fn reachable(&self) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
         let machines = self.world.machines.iter().enumerate();
         machines.filter_map(|(index, machine)| {
-            Some(Asked {
+            Some(Reachable {
                 index,
                 machine,
                 host: machine.host()?,
@@ -63,13 +63,16 @@ impl<'a> Situation<'a> {
     }
 
     /// Returns the machines that have responded, and are to match the directory.
-    pub(super) fn managed(&self) -> impl Iterator<Item = Asked<'a>> + Clone + use<'a> {
-        self.asked().filter(|asked| asked.machine.intent.is_managed())
+    pub(super) fn managed(&self) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
+        self.reachable()
+            .filter(|reachable| reachable.machine.intent.is_managed())
     }
 
     /// Returns the report with the newest member list, which may be outdated while no member serves.
     pub(super) fn newest_view(&self) -> Option<&'a View> {
-        let views = self.asked().filter_map(|asked| asked.host.view.as_ref());
+        let views = self
+            .reachable()
+            .filter_map(|reachable| reachable.host.view.as_ref());
         self.serving_view.or(views.max_by_key(|view| view.applied_index))
     }
 
@@ -140,26 +143,26 @@ impl<'a> Situation<'a> {
     }
 
     /// Compares a machine's data with the current member list.
-    pub(super) fn standing(&self, Asked { machine, host, .. }: Asked<'_>) -> Standing {
+    pub(super) fn standing(&self, Reachable { machine, host, .. }: Reachable<'_>) -> Standing {
         let Some(view) = self.serving_view else {
             // During a recovery, a member that was left out may still report the old cluster's list.
             let is_unlisted = |identity| {
                 self.goal.recovery.is_none() && self.world.serving_views().any(|view| !view.lists(identity))
             };
             return match host.identity() {
-                None => Standing::Lost,
+                None => Standing::DataLost,
                 // Several such members could form a second cluster while the first one is down or out of
                 // reach.
-                Some(identity) if host.is_retired() || is_unlisted(identity) => Standing::Outside,
+                Some(identity) if host.is_retired() || is_unlisted(identity) => Standing::NotListed,
                 Some(_) => Standing::Member,
             };
         };
         match Self::entry_in(view, machine) {
-            None => Standing::Outside,
+            None => Standing::NotListed,
             Some(entry) if has_data_of(machine, view, entry) => Standing::Member,
             // Only a member that has never served may start empty. Any other could vote twice in one term.
-            Some(entry) if entry.name.is_empty() && host.data == Data::None => Standing::Invited,
-            Some(_) => Standing::Lost,
+            Some(entry) if entry.name.is_empty() && host.data == Data::None => Standing::Unstarted,
+            Some(_) => Standing::DataLost,
         }
     }
 
@@ -172,7 +175,7 @@ impl<'a> Situation<'a> {
 
 /// Whether `machine` has the data of the member `entry`, in the cluster that `view` describes.
 fn has_data_of(machine: &Machine, view: &View, entry: &Entry) -> bool {
-    let identity = machine.host().and_then(Host::identity);
+    let identity = machine.host().and_then(HostState::identity);
     identity.is_some_and(|identity| {
         identity.cluster_id == view.identity.cluster_id && identity.member_id == entry.id
     })

@@ -110,7 +110,7 @@ impl Layout {
     }
 
     /// Whether a member's settings would let it bootstrap a new cluster.
-    pub(super) fn is_unfounded(&self) -> bool {
+    pub(super) fn lacks_bootstrap_record(&self) -> bool {
         self.present().any(|member| member.bootstraps)
     }
 

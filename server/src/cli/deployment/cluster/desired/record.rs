@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::deployment::cluster::world::{Host, Identity, Intent, Machine, World};
+use crate::cli::deployment::cluster::world::{HostState, Identity, Intent, Machine, World};
 use crate::cli::deployment::host_migration::protocol::Server;
 use crate::cli::deployment::setup::environment::{INITIAL_CLUSTER, listed_peers};
 use crate::cli::migration::check_adoption::Hash;
@@ -177,7 +177,7 @@ impl Record {
         let has_data = match self.has_switched {
             true => world
                 .hosts()
-                .filter_map(Host::identity)
+                .filter_map(HostState::identity)
                 .any(|identity| identity.cluster_id == cluster_id),
             false => restore.snapshot.exists(),
         };
@@ -215,7 +215,7 @@ impl Record {
         let has_new_data = |machine: &Machine| {
             let ids = machine
                 .host()
-                .and_then(Host::identity)
+                .and_then(HostState::identity)
                 .filter(|identity| !is_own(identity))
                 .map(ids_of);
             let both_ids = ids.zip(self.former_data.get(&machine.name));

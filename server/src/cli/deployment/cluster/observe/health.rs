@@ -84,7 +84,7 @@ impl Health {
                     Work::None
                 };
                 let (finding, _remedy) = wait.explain();
-                without_report(Condition::Idle(finding.to_owned()), work)
+                without_report(Condition::NotServing(finding.to_owned()), work)
             }
             Answer::Rejected(cause) => Self {
                 is_rejecting: true,
@@ -104,12 +104,12 @@ impl Health {
         let condition = match failed_read {
             // In the first three cases, members may still complete a read, but a quorum that relied on them
             // could not write.
-            _ if has_missing_files => Condition::Idle("its files were deleted".to_owned()),
+            _ if has_missing_files => Condition::NotServing("its files were deleted".to_owned()),
             _ if own_entry.is_some_and(|own_entry| own_entry.stall.is_some()) => {
-                Condition::Idle("its disk has stalled".to_owned())
+                Condition::NotServing("its disk has stalled".to_owned())
             }
-            _ if is_joining => Condition::Idle("it is catching up with the leader".to_owned()),
-            Some(cause) if report.leader_id().is_none() => Condition::Idle(cause),
+            _ if is_joining => Condition::NotServing("it is catching up with the leader".to_owned()),
+            Some(cause) if report.leader_id().is_none() => Condition::NotServing(cause),
             // An overloaded member fails the read too, and still counts towards the quorum.
             Some(cause) => Condition::Unknown(cause),
             None => Condition::Serving,
@@ -152,7 +152,7 @@ impl Health {
     /// Returns why the member does not serve.
     pub(super) fn cause(&self) -> &str {
         match &self.condition {
-            Condition::Idle(cause) | Condition::Unknown(cause) => cause,
+            Condition::NotServing(cause) | Condition::Unknown(cause) => cause,
             Condition::Stopped | Condition::Serving => "",
         }
     }

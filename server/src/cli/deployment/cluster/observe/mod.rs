@@ -56,10 +56,10 @@ pub(super) fn premature_credentials(
     directory: &str,
 ) -> Option<String> {
     let start = credentials.valid_from?;
-    let asked_sites = sites
+    let reachable_sites = sites
         .iter()
         .filter(|site| site.remote.is_ok() && site.member.requires_certificate);
-    let facts = asked_sites
+    let facts = reachable_sites
         .map(|site| &site.facts)
         .max_by_key(|facts| facts.now())?;
     (facts.now() < start)
@@ -91,9 +91,9 @@ pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
         ) {
             (Err(cause), _) => Reach::Unreachable(cause.to_string()),
             (Ok(_), Some(cause)) => Reach::Foreign(cause),
-            (Ok(_), None) => Reach::Asked(Box::new(site.host(context, &revocations))),
+            (Ok(_), None) => Reach::Reachable(Box::new(site.host(context, &revocations))),
         },
-        sighting: site.sighting.clone(),
+        direct_report: site.direct_report.clone(),
     };
     sites.iter().map(machine).collect()
 }
@@ -111,18 +111,18 @@ pub(super) fn undone_change(
         .filter(|(site, _)| site.intent != Intent::Leave);
     let members: Vec<_> = present_sites.clone().map(|(site, _)| &site.wanted).collect();
     let serving_views: Vec<_> = machines.iter().filter_map(Machine::serving_view).collect();
-    let asked_sites = present_sites
+    let reachable_sites = present_sites
         .filter(|(_, machine)| machine.host().is_some())
         .map(|(site, _)| site);
     // A new member gets all of the directory's files, and has no log of its own. So it would lack every
     // change that the directory would undo on another machine.
-    let installs_member = asked_sites.clone().any(|site| {
+    let installs_member = reachable_sites.clone().any(|site| {
         site.intent.is_managed()
             && site.final_scope() == Scope::Everything
             && (!site.was_installed || site.intent != Intent::Keep)
     });
     let (mut change, mut reverting_flags) = (None, Vec::new());
-    for site in asked_sites.filter(|site| site.was_installed) {
+    for site in reachable_sites.filter(|site| site.was_installed) {
         let comparison = Comparison {
             wanted: &site.wanted,
             facts: &site.facts,

@@ -95,7 +95,7 @@ pub(super) fn is_installed(member: &DesiredMember, facts: &Facts) -> bool {
 }
 
 /// Whether the machine's settings record a start of the cluster that the directory does not know of.
-pub(super) fn records_founding(member: &DesiredMember, facts: &Facts) -> bool {
+pub(super) fn has_bootstrap_record(member: &DesiredMember, facts: &Facts) -> bool {
     member.bootstraps && has_own_settings(member, facts) && facts.setting(CLUSTER_STATE) == Some("existing")
 }
 

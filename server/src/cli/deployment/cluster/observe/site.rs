@@ -17,7 +17,7 @@ use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember, Scope}
 use crate::cli::deployment::cluster::remote::api::Api;
 use crate::cli::deployment::cluster::remote::facts::{Facts, own_boot_id};
 use crate::cli::deployment::cluster::remote::machine::{Delivery, Remote};
-use crate::cli::deployment::cluster::world::{Condition, Data, Fallback, Host, Intent, View};
+use crate::cli::deployment::cluster::world::{Condition, Data, Fallback, HostState, Intent, View};
 use crate::cli::deployment::setup::contradictions::Repair;
 use crate::cli::deployment::setup::environment::{self, PEER_URLS};
 use crate::config::urls::Url;
@@ -64,10 +64,10 @@ pub(crate) struct Site {
     /// From the last observation.
     pub facts: Facts,
     /// The report of the member, if it serves although `remote` has failed.
-    pub sighting: Option<View>,
+    pub direct_report: Option<View>,
     /// Whether the member is called although `remote` has failed. That ends with the first call without a
     /// report, because a machine that is off delays each observation.
-    pub is_worth_calling: bool,
+    pub probes_without_ssh: bool,
     /// The variables that the machine gets beyond `scope`.
     pub named_variables: Vec<&'static str>,
     /// The files that the machine keeps if its member is re-created.
@@ -107,8 +107,8 @@ impl Site {
             was_installed: false,
             remote: remote.map_err(Unreachable::from),
             facts: Facts::default(),
-            sighting: None,
-            is_worth_calling: true,
+            direct_report: None,
+            probes_without_ssh: true,
             named_variables: Vec::new(),
             kept_files: BTreeSet::new(),
             recreation: Recreation::No,
@@ -279,12 +279,12 @@ impl Site {
     pub(super) fn refresh(&mut self, context: &Context<'_>) {
         if let Err(cause) = self.ask_machine(context) {
             self.remote = Err(cause.into());
-            self.health = match self.direct_route().filter(|_| self.is_worth_calling) {
+            self.health = match self.direct_route().filter(|_| self.probes_without_ssh) {
                 Some(url) => Health::of(&self.member, context.api.ask(&[url]).0),
                 None => Health::default(),
             };
-            self.is_worth_calling = self.health.view.is_some() || self.health.is_rejecting;
-            self.sighting = if self.health.condition == Condition::Serving {
+            self.probes_without_ssh = self.health.view.is_some() || self.health.is_rejecting;
+            self.direct_report = if self.health.condition == Condition::Serving {
                 self.health.view.clone()
             } else {
                 None
@@ -374,12 +374,12 @@ impl Site {
             .iter()
             .any(|url| self.wanted.peer_urls.contains(&url.to_string()));
         // `add` also takes back a member whose removal was interrupted, and starts it on its data.
-        let is_taken_back =
+        let is_added_back =
             self.intent == Intent::Join && !self.facts.is_running && self.facts.data != Data::None;
         self.scope = match self.scope {
             _ if !self.was_installed => Scope::Everything,
             // A repeated `add` or `replace` may find its work done.
-            Scope::Everything if is_named && has_wanted_url && !is_taken_back => Scope::Members,
+            Scope::Everything if is_named && has_wanted_url && !is_added_back => Scope::Members,
             // An interrupted `recover` has given the member its new address only in the directory.
             Scope::Members
                 if self.intent == Intent::Join && !has_wanted_url && !installed_urls.is_empty() =>
@@ -585,14 +585,14 @@ impl Site {
     }
 
     /// Returns the machine's state. `revocations` are those that the directory or any machine records.
-    pub(super) fn host(&self, context: &Context<'_>, revocations: &Revocations) -> Host {
+    pub(super) fn host(&self, context: &Context<'_>, revocations: &Revocations) -> HostState {
         let facts = &self.facts;
         let differences = self.differences();
         let own_start_obstacle = || {
             self.own_start_obstacle(context.directory)
                 .filter(|_| self.may_start_with_own_settings())
         };
-        Host {
+        HostState {
             data: facts.data.clone(),
             condition: self.health.condition.clone(),
             is_settled: self.progress.is_settled(),
@@ -602,7 +602,7 @@ impl Site {
             was_removed: facts.was_removed,
             was_installed: self.was_installed,
             is_enabled: facts.is_enabled,
-            records_founding: ownership::records_founding(&self.wanted, facts),
+            has_bootstrap_record: ownership::has_bootstrap_record(&self.wanted, facts),
             unknown_peers: ownership::unknown_peers(&self.wanted, facts, context.known_peers),
             obstacle: self.obstacle(context.directory),
             start_obstacle: self

@@ -185,7 +185,7 @@ fn a_machine_is_foreign_only_while_it_runs_or_stores_another_member() {
 #[test]
 fn a_member_fails_by_its_exit_or_by_missing_progress_and_never_by_the_length_of_its_work() {
     let health = Health {
-        condition: Condition::Idle(String::new()),
+        condition: Condition::NotServing(String::new()),
         work: Work::CatchingUp,
         ..Health::default()
     };

@@ -171,7 +171,7 @@ fn check_clients(
     let reports = evidence::await_files(cluster)?;
     let lines = evidence::former_clients(&reports, rotation.is_former_issuer(directory)?);
     if lines.is_empty() || is_forced {
-        let caveat = notices::limit_of_knowledge(&reports.iter().collect::<Vec<_>>());
+        let caveat = notices::incomplete_clients_caveat(&reports.iter().collect::<Vec<_>>());
         return Ok(lines.into_iter().chain(caveat).collect());
     }
     lines.iter().try_for_each(|line| tell(line))?;

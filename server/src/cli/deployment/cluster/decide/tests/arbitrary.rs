@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 use super::model::url;
 use crate::cli::deployment::cluster::decide::decide;
 use crate::cli::deployment::cluster::world::{
-    Condition, Data, Entry, Fallback, Goal, Host, Identity, Intent, LogPosition, Machine, Next, Reach,
+    Condition, Data, Entry, Fallback, Goal, HostState, Identity, Intent, LogPosition, Machine, Next, Reach,
     Recovery, Restarts, Role, RunState, Suffrage, View, World,
 };
 
@@ -19,7 +19,7 @@ fn no_observation_fails_a_precondition() {
     for _ in 0..50_000 {
         let world = World {
             directory: "DIR".to_owned(),
-            is_unfounded: random.random_bool(0.2),
+            lacks_bootstrap_record: random.random_bool(0.2),
             machines: (0..MACHINES).map(|index| machine(random, index)).collect(),
             ..World::default()
         };
@@ -55,7 +55,7 @@ fn machine(random: &mut StdRng, index: usize) -> Machine {
         name: format!("m{index}"),
         address: String::new(),
         has_moved: random.random_bool(0.1),
-        sighting: random.random_bool(0.1).then(|| view(random, Identity::default())),
+        direct_report: random.random_bool(0.1).then(|| view(random, Identity::default())),
         peer_urls: vec![url(if random.random_bool(0.1) {
             index + MACHINES
         } else {
@@ -64,14 +64,14 @@ fn machine(random: &mut StdRng, index: usize) -> Machine {
         role: pick(random, &[Role::Voter, Role::Witness, Role::Replica]),
         intent: pick(random, &[Keep, Skip, Join, Replace, Leave]),
         reach: match random.random_bool(0.9) {
-            true => Reach::Asked(Box::new(host(random, index))),
+            true => Reach::Reachable(Box::new(host(random, index))),
             false => Reach::Unreachable(String::new()),
         },
     }
 }
 
-fn host(random: &mut StdRng, index: usize) -> Host {
-    use Condition::{Idle, Serving, Stopped, Unknown};
+fn host(random: &mut StdRng, index: usize) -> HostState {
+    use Condition::{NotServing, Serving, Stopped, Unknown};
     let identity = Identity {
         cluster_id: pick(random, &["a", "a", "b"]).to_owned(),
         member_id: pick(random, &[index, index, 0]).to_string(),
@@ -82,11 +82,11 @@ fn host(random: &mut StdRng, index: usize) -> Host {
             Stopped,
             Stopped,
             Serving,
-            Idle(String::new()),
+            NotServing(String::new()),
             Unknown(String::new()),
         ],
     );
-    Host {
+    HostState {
         data: pick(
             random,
             &[Data::None, Data::Incomplete, Data::Of(identity.clone())],
@@ -100,7 +100,7 @@ fn host(random: &mut StdRng, index: usize) -> Host {
         was_removed: random.random_bool(0.1),
         changes_data_directory: random.random_bool(0.1),
         fallback: pick(random, &[Fallback::None, Fallback::Needed, Fallback::Superseded]),
-        ..Host::default()
+        ..HostState::default()
     }
 }
 

@@ -139,7 +139,7 @@ fn the_plan_has_the_steps_that_an_undisturbed_run_takes() {
         let shown = |steps: &[Step]| {
             let until_force = steps.iter().take_while(|step| !matches!(step, Step::Force(_)));
             let mut shown: Vec<_> = until_force
-                .filter(|step| !matches!(step, Step::Confirm(_)))
+                .filter(|step| !matches!(step, Step::DropFallback(_)))
                 .map(|step| format!("{step:?}"))
                 .collect();
             shown.sort();
@@ -602,7 +602,7 @@ fn an_outdated_directory_founds_no_cluster_and_drops_no_member() {
     operator.model.wanted.bootstraps = true;
     (0..3).for_each(|machine| lose_disk(&mut operator.model, machine));
     assert!(matches!(operator.run(&APPLY), Ending::Done(leftovers) if leftovers[0].contains("has no data")));
-    assert_eq!(operator.steps, [Step::RecordFounding]);
+    assert_eq!(operator.steps, [Step::RecordBootstrap]);
 
     let mut operator = running(&[Voter; 3]);
     operator.model.computers[2].is_in_directory = false;
@@ -672,7 +672,7 @@ fn the_plan_names_a_change_of_the_release() {
         let mut world = model.observe(&[0, 1, 2].map(|index| (index, Intent::Keep)), &run_state);
         world.binary_version = Some(version.to_owned());
         for (index, machine) in world.machines.iter_mut().enumerate() {
-            if let Reach::Asked(host) = &mut machine.reach {
+            if let Reach::Reachable(host) = &mut machine.reach {
                 host.view.as_mut().unwrap().version = "0.9.0".to_owned();
                 host.needs_upload = index < recipients;
                 host.outdated
@@ -920,8 +920,8 @@ fn an_unsafe_step_fails_its_precondition() {
         (Step::Start(1), "leaves this member alone"),
         (Step::RollBack(0), "the quorum needs"),
         (Step::RollBack(2), "no former files"),
-        (Step::Confirm(2), "may be needed"),
-        (Step::Found(vec![2]), "has run before"),
+        (Step::DropFallback(2), "may be needed"),
+        (Step::Bootstrap(vec![2]), "has run before"),
         (Step::AddMember(2), "may list"),
         (removal(1), "the quorum needs"),
         (removal(2), "keeps this member"),

@@ -1,8 +1,8 @@
 //! [`Model`]: machines and members as they really are, of which `decide` sees only what a run could observe.
 
 use crate::cli::deployment::cluster::world::{
-    Condition, Data, Entry, Fallback, Host, Identity, Intent, Machine, Reach, Role, RunState, Suffrage, View,
-    World,
+    Condition, Data, Entry, Fallback, HostState, Identity, Intent, Machine, Reach, Role, RunState, Suffrage,
+    View, World,
 };
 use crate::cli::deployment::setup::trust_log::{Change, Log};
 
@@ -360,17 +360,17 @@ impl Model {
 
     /// Returns a logged change that a run with `intents` would undo.
     fn undone_change(&self, intents: &[(usize, Intent)]) -> Option<String> {
-        let asked = intents
+        let reachable = intents
             .iter()
             .filter(|(index, intent)| self.responds(*index) && *intent != Intent::Leave);
-        let delivers_settings = asked.clone().any(|(index, intent)| {
+        let delivers_settings = reachable.clone().any(|(index, intent)| {
             let is_recreated = self.recreated.contains(index) && !self.serves(*index);
             intent.is_managed()
                 && (is_recreated
                     || self.recipients.contains(index)
                     || self.computers[*index].installed.is_none())
         });
-        asked
+        reachable
             .map(|(index, _)| &self.computers[*index])
             .find_map(|computer| {
                 let missed = self.trust_log.missed(&computer.trust_log);
@@ -414,17 +414,17 @@ impl Model {
                 role: self.computers[index].role,
                 intent,
                 has_moved: false,
-                sighting: if is_sighted { host.view.clone() } else { None },
+                direct_report: if is_sighted { host.view.clone() } else { None },
                 reach: match self.computers[index].fault {
                     Fault::Off | Fault::NoLogin => Reach::Unreachable("no route".to_owned()),
                     Fault::Foreign => Reach::Foreign("another cluster".to_owned()),
-                    _ => Reach::Asked(Box::new(host)),
+                    _ => Reach::Reachable(Box::new(host)),
                 },
             }
         };
         World {
             directory: "DIR".to_owned(),
-            is_unfounded: self.wanted.bootstraps,
+            lacks_bootstrap_record: self.wanted.bootstraps,
             undone_change: self.undone_change(intents),
             removed_members: self.trust_log.removed_members(),
             machines: intents.iter().enumerate().map(machine).collect(),
@@ -432,7 +432,7 @@ impl Model {
         }
     }
 
-    fn host(&self, machine: usize, was_started: bool) -> Host {
+    fn host(&self, machine: usize, was_started: bool) -> HostState {
         let computer = &self.computers[machine];
         let identity = computer.disk.as_ref().map(|disk| Identity {
             cluster_id: self.histories[disk.history].cluster_id.clone(),
@@ -442,16 +442,16 @@ impl Model {
             _ if computer.running.is_none() => Condition::Stopped,
             Fault::Frozen | Fault::Mute => Condition::Unknown("no response".to_owned()),
             _ if self.serves(machine) => Condition::Serving,
-            _ => Condition::Idle("no quorum".to_owned()),
+            _ => Condition::NotServing("no quorum".to_owned()),
         };
-        let has_report = matches!(condition, Condition::Serving | Condition::Idle(_));
+        let has_report = matches!(condition, Condition::Serving | Condition::NotServing(_));
         let has_failed = was_started && (computer.running.is_none() || computer.idle_ticks > 8);
         let runs_other = |settings: Option<Settings>| {
             computer
                 .running
                 .is_some_and(|running| Some(running.version) != settings.map(|settings| settings.version))
         };
-        Host {
+        HostState {
             view: identity
                 .clone()
                 .filter(|_| has_report)
@@ -463,7 +463,7 @@ impl Model {
             was_removed: computer.disk.as_ref().is_some_and(|disk| disk.was_removed),
             was_installed: computer.installed.is_some(),
             is_enabled: computer.is_enabled,
-            records_founding: self.wanted.bootstraps
+            has_bootstrap_record: self.wanted.bootstraps
                 && computer.installed.is_some_and(|settings| !settings.bootstraps),
             unknown_peers: computer
                 .listed
@@ -499,7 +499,7 @@ impl Model {
                 }
                 Some(_) => Fallback::Needed,
             },
-            ..Host::default()
+            ..HostState::default()
         }
     }
 

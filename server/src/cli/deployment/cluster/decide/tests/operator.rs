@@ -1,7 +1,7 @@
 //! [`Operator`]: runs commands on a [`Model`], and checks each step against the rules that a run must keep.
 
 use super::model::{BAD_VERSION, Disk, Fault, History, Model, url};
-use crate::cli::deployment::cluster::decide::{decide, retreat};
+use crate::cli::deployment::cluster::decide::{decide, undo};
 use crate::cli::deployment::cluster::desired::record::{Record, Restore};
 use crate::cli::deployment::cluster::forecast::Forecast;
 use crate::cli::deployment::cluster::world::{
@@ -116,10 +116,10 @@ impl Operator {
                     return Ending::Done(leftovers);
                 }
                 Next::Refuse(cause) => {
-                    let restarts = retreat::restarts(&before, &world, &goal, &run_state);
+                    let restarts = undo::restarts(&before, &world, &goal, &run_state);
                     for step in restarts
                         .iter()
-                        .chain(&retreat::halts(&before, &world, &goal, &run_state))
+                        .chain(&undo::halts(&before, &world, &goal, &run_state))
                     {
                         self.take(step, &intents, &mut run_state);
                     }
@@ -364,7 +364,7 @@ impl Operator {
             Step::Deliver(position) => self.deliver(at(position)),
             Step::Start(position) | Step::Reboot(position) => self.start(at(position)),
             Step::UpdateMember(_) => panic!("no machine of the model moves"),
-            Step::Found(ref positions) => {
+            Step::Bootstrap(ref positions) => {
                 let machines: Vec<_> = positions.iter().map(|position| at(*position)).collect();
                 let is_asked = |(index, _): &(usize, Intent)| {
                     ![Fault::Off, Fault::NoLogin].contains(&self.model.computers[*index].fault)
@@ -382,8 +382,8 @@ impl Operator {
                 );
                 machines.into_iter().for_each(|machine| self.start(machine));
             }
-            Step::RecordFounding => self.model.wanted.bootstraps = false,
-            Step::Confirm(position) => {
+            Step::RecordBootstrap => self.model.wanted.bootstraps = false,
+            Step::DropFallback(position) => {
                 let machine = at(position);
                 self.model.computers[machine].former = None;
             }

@@ -1,27 +1,30 @@
 //! The first start of a cluster. Empty members bootstrap a cluster only if there is no evidence that it has
 //! run before.
 
-use super::situation::{Asked, Situation};
+use super::situation::{Reachable, Situation};
 use crate::cli::deployment::cluster::world::{Condition, Data, Next, Reach, Restarts, Role, Step};
 
 /// Records in the directory that the cluster has run, as soon as anything shows that. It precedes every
 /// delivery, so that no machine gets settings with which it could bootstrap a second cluster.
 pub(super) fn record(situation: &Situation<'_>) -> Option<Step> {
-    (situation.world.is_unfounded && !is_new(situation)).then_some(Step::RecordFounding)
+    (situation.world.lacks_bootstrap_record && !awaits_bootstrap(situation)).then_some(Step::RecordBootstrap)
 }
 
 /// Whether the cluster has yet to be bootstrapped. A member gives a report only once it has been part of a
 /// quorum.
-fn is_new(situation: &Situation<'_>) -> bool {
-    let shows_run = |asked: Asked<'_>| asked.host.records_founding || asked.host.view.is_some();
-    situation.world.is_unfounded && situation.goal.recovery.is_none() && !situation.asked().any(shows_run)
+fn awaits_bootstrap(situation: &Situation<'_>) -> bool {
+    let shows_earlier_start =
+        |reachable: Reachable<'_>| reachable.host.has_bootstrap_record || reachable.host.view.is_some();
+    situation.world.lacks_bootstrap_record
+        && situation.goal.recovery.is_none()
+        && !situation.reachable().any(shows_earlier_start)
 }
 
 /// Refuses a bootstrap while a machine may have the data of an earlier one. The empty members would form a
 /// quorum without that machine, and clients would find all their keys gone.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     // A run that only copies files starts no member, so it cannot bootstrap a cluster.
-    if !is_new(situation) || situation.goal.restarts == Restarts::CopyOnly {
+    if !awaits_bootstrap(situation) || situation.goal.restarts == Restarts::CopyOnly {
         return None;
     }
     situation.world.machines.iter().find_map(|machine| {
@@ -31,11 +34,11 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
                 "a new cluster is bootstrapped only after every host is verified to be empty, but {name} is \
                  unreachable over SSH: {cause}"
             )),
-            Reach::Asked(host) if host.data == Data::Incomplete && !host.is_running() => Some(format!(
+            Reach::Reachable(host) if host.data == Data::Incomplete && !host.is_running() => Some(format!(
                 "a new cluster is bootstrapped only on empty hosts, but {name} has data. To move that data \
                  aside, see docs/production.md#start-over"
             )),
-            Reach::Asked(_) => None,
+            Reach::Reachable(_) => None,
         }
     })
 }
@@ -45,38 +48,41 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
 /// An interrupted run may have started some voters. Those must respond first: if they have been part of a
 /// quorum after all, the empty members learn that from them, and refuse to bootstrap.
 pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
-    if !is_new(situation) {
+    if !awaits_bootstrap(situation) {
         return None;
     }
-    let is_unstarted =
-        |asked: &Asked<'_>| !asked.host.is_running() && !situation.run_state.started.contains(&asked.index);
-    let mut machines_with_data = situation.asked().filter(|asked| asked.host.data != Data::None);
-    if let Some(asked) = machines_with_data
+    let is_unstarted = |reachable: &Reachable<'_>| {
+        !reachable.host.is_running() && !situation.run_state.started.contains(&reachable.index)
+    };
+    let mut machines_with_data = situation
+        .reachable()
+        .filter(|reachable| reachable.host.data != Data::None);
+    if let Some(reachable) = machines_with_data
         .clone()
-        .find(|asked| is_unstarted(asked) && asked.machine.intent.is_managed())
+        .find(|reachable| is_unstarted(reachable) && reachable.machine.intent.is_managed())
     {
-        return Some(Next::Do(Step::Start(asked.index)));
+        return Some(Next::Do(Step::Start(reachable.index)));
     }
     // A replica is not in the initial member list, so it would exit. It is added once the cluster serves.
     let empty_voters = situation
         .managed()
         .filter(is_unstarted)
-        .filter(|asked| asked.machine.role != Role::Replica);
-    let empty_voters: Vec<_> = empty_voters.map(|asked| asked.index).collect();
+        .filter(|reachable| reachable.machine.role != Role::Replica);
+    let empty_voters: Vec<_> = empty_voters.map(|reachable| reachable.index).collect();
     if empty_voters.is_empty() {
         return None;
     }
     let unresponsive_machine =
-        machines_with_data.find(|asked| !matches!(asked.host.condition, Condition::Idle(_)));
+        machines_with_data.find(|reachable| !matches!(reachable.host.condition, Condition::NotServing(_)));
     Some(match unresponsive_machine {
-        None => Next::Do(Step::Found(empty_voters)),
-        Some(asked) if asked.host.failure.is_none() && !asked.host.is_settled => {
-            Next::Wait(format!("{} to respond", asked.machine.name))
+        None => Next::Do(Step::Bootstrap(empty_voters)),
+        Some(reachable) if reachable.host.failure.is_none() && !reachable.host.is_settled => {
+            Next::Wait(format!("{} to respond", reachable.machine.name))
         }
-        Some(asked) => Next::Refuse(format!(
+        Some(reachable) => Next::Refuse(format!(
             "{} has data and does not respond, so the empty members are not started. 'journalctl -u kelson' \
              on its host shows the cause. To move the data aside, see docs/production.md#start-over",
-            asked.machine.name
+            reachable.machine.name
         )),
     })
 }

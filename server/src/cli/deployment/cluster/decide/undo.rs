@@ -1,0 +1,58 @@
+//! What a run takes back when it ends without having reached its goal.
+//!
+//! Only starts and stops are taken back. Once data has changed, the way leads forward, by a repeated command.
+
+use super::delivery::has_failed;
+use super::situation::{Reachable, Situation};
+use crate::cli::deployment::cluster::world::{Data, Goal, Intent, RunState, Step, World};
+
+/// Returns the steps that start the members which a failed run has stopped, if it has changed no data.
+/// `before` is the world in which the run has begun.
+pub(crate) fn restarts(before: &World, now: &World, goal: &Goal, run_state: &RunState) -> Vec<Step> {
+    let situation = Situation::new(now, goal, run_state);
+    let former_host = |reachable: &Reachable<'_>| before.machines[reachable.index].host();
+    let has_same_data = |reachable: Reachable<'_>| {
+        former_host(&reachable).is_some_and(|former| former.data == reachable.host.data)
+    };
+    // A forced start leaves the ids as they are.
+    if run_state.has_switched || run_state.survivor.is_some() || !situation.reachable().all(has_same_data) {
+        return Vec::new();
+    }
+    let is_still_listed = |reachable: &Reachable<'_>| {
+        reachable.machine.intent != Intent::Leave
+            || situation.serving_view.is_none()
+            || situation.entry(reachable.machine).is_some()
+    };
+    let was_stopped = |reachable: &Reachable<'_>| {
+        run_state.halted.contains(&reachable.index)
+            && !reachable.host.is_running()
+            && !reachable.machine.has_moved
+            && former_host(reachable).is_some_and(|former| former.is_running())
+    };
+    let machines = situation
+        .reachable()
+        .filter(|reachable| was_stopped(reachable) && is_still_listed(reachable));
+    machines.map(|reachable| Step::Start(reachable.index)).collect()
+}
+
+/// Returns the steps that disable each service which the run has enabled, and whose member does not work.
+/// systemd would keep starting it, and it could take its ports from another program, such as etcd after a
+/// reboot.
+pub(crate) fn halts(before: &World, now: &World, goal: &Goal, run_state: &RunState) -> Vec<Step> {
+    let situation = Situation::new(now, goal, run_state);
+    let was_enabled_by_run = |reachable: &Reachable<'_>| {
+        let former_host = before.machines[reachable.index].host();
+        run_state.started.contains(&reachable.index)
+            && former_host.is_some_and(|former| !former.is_enabled && !former.is_running())
+    };
+    let does_not_work = |reachable: &Reachable<'_>| {
+        let has_exited = has_failed(&situation, *reachable) && !reachable.host.is_running();
+        // A member of a serving cluster may only have crashed, and systemd should then start it again.
+        let is_member = situation.entry(reachable.machine).is_some() && reachable.host.identity().is_some();
+        !reachable.host.is_serving() && !is_member && (has_exited || reachable.host.data == Data::None)
+    };
+    let machines = situation
+        .managed()
+        .filter(|reachable| was_enabled_by_run(reachable) && does_not_work(reachable));
+    machines.map(|reachable| Step::Halt(reachable.index)).collect()
+}
