@@ -1,7 +1,8 @@
 //! [`PendingProposals`]: the commands of this member's clients that have no outcome yet. No I/O.
 //!
-//! It tracks which caller waits for each sequence number, which commands must be sent or resent, and which
-//! have timed out. All have the same timeout, so they expire in the order of their proposal.
+//! The queue tracks which caller waits for each sequence number, which commands must be sent or resent, and
+//! which have timed out. All commands have the same timeout, so they expire in the order in which they were
+//! proposed. [`crate::forward`] follows a command through a leader change, with an example.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,17 +29,18 @@ type Answer = oneshot::Sender<Result<Outcome, ProposeError>>;
 
 /// One command between its proposal and its outcome.
 struct Slot {
-    /// None once answered: the slot only waits for older ones to be answered too.
+    /// The channel to the caller. It is `None` once the caller has an outcome or an error; the slot then
+    /// stays until all older slots are answered too.
     answer: Option<Answer>,
     reads: ResponseReads,
     bytes: Bytes,
     since: Instant,
-    /// See [`PendingProposals::hold`].
+    /// Guards that are dropped with this slot. See [`PendingProposals::hold`].
     held: Vec<Box<dyn Send>>,
     stopwatch: Option<Stopwatch>,
 }
 
-/// The pending commands of one incarnation of this member, by sequence number.
+/// The pending commands of this process, in the order of their sequence numbers.
 pub(crate) struct PendingProposals {
     origin: u64,
     session: u64,
@@ -48,8 +50,8 @@ pub(crate) struct PendingProposals {
     bytes: usize,
     /// Sequence number of the next command to send; everything below has been sent to the present leader.
     unsent: u64,
-    /// Whether a command has got its outcome, or has reached the leader, since [`PendingProposals::is_stuck`]
-    /// was last asked.
+    /// Whether a command has completed, or is known to have reached the leader, since the last call of
+    /// [`PendingProposals::is_stuck`].
     progressed: bool,
     last_progress: Option<Instant>,
 }
@@ -116,7 +118,8 @@ impl PendingProposals {
         wait
     }
 
-    /// Keeps `guard` until every command that is pending has an outcome or has failed.
+    /// Keeps `guard` until every command that is pending now has an outcome or has failed. Slots are removed
+    /// in order, so it is enough to attach the guard to the newest one.
     pub(crate) fn hold(&mut self, guard: Box<dyn Send>) {
         if let Some(newest) = self.slots.back_mut() {
             newest.held.push(guard);
@@ -128,8 +131,8 @@ impl PendingProposals {
         self.slots.len()
     }
 
-    /// Whether a command without an outcome is compressed or is about the archive. No older release can
-    /// decode those.
+    /// Whether a pending command needs feature level 3, because it is compressed or changes the archive's
+    /// timeline. A downgrade must wait for such commands, since older releases cannot decode them.
     pub(crate) fn has_level_3(&self) -> bool {
         let is_timeline = |bytes| {
             matches!(
@@ -157,8 +160,9 @@ impl PendingProposals {
             .map_or(ResponseReads::Skip, |slot| slot.reads)
     }
 
-    /// Delivers an outcome that this member's apply computed, for an entry that it `began` then. It is
-    /// ignored if the command is another member's, another incarnation's, or has timed out.
+    /// Delivers the outcome that this member's apply computed for command `id`. `began` is when apply started
+    /// on its entry. The outcome is ignored if the command came from another member or an earlier process, or
+    /// has timed out.
     pub(crate) fn complete(&mut self, id: CommandId, outcome: Outcome, began: Instant) {
         if id.origin != self.origin || id.session != self.session || id.seq < self.low {
             return;
@@ -175,7 +179,7 @@ impl PendingProposals {
             if let Some(stopwatch) = &slot.stopwatch {
                 stopwatch.applied(began);
             }
-            // The client may have gone; the command stands.
+            // The send fails if the client has disconnected. The command has taken effect regardless.
             let _ = answer.send(Ok(outcome));
         }
         self.drop_answered();
@@ -201,6 +205,10 @@ impl PendingProposals {
                 }
             }
         }
+        debug_assert!(
+            self.unsent <= self.next_id().0.seq,
+            "a command that does not exist counts as sent"
+        );
         taken
     }
 
@@ -215,8 +223,8 @@ impl PendingProposals {
         self.bytes
     }
 
-    /// Restarts the wait of [`PendingProposals::is_stuck`], because the commands have only now reached the
-    /// leader.
+    /// Restarts the timeout of [`PendingProposals::is_stuck`], because the leader has only just confirmed
+    /// that the commands arrived.
     pub(crate) fn delivered(&mut self) {
         self.progressed = true;
     }
@@ -294,6 +302,10 @@ impl PendingProposals {
             self.slots.pop_front();
             self.low += 1;
         }
+        debug_assert!(
+            self.bytes == 0 || !self.slots.is_empty(),
+            "bytes are counted although no command is pending"
+        );
     }
 }
 

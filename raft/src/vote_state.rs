@@ -1,9 +1,12 @@
 //! [`VoteState`]: this member's current vote and commit index, readable without a request to openraft's core.
 //!
-//! The core has both, but on a busy member a request to it waits twice behind all other work, and a
-//! linearizable read would need such requests on two members. Everything that the core sends out passes
-//! through this crate, and is recorded here first: a vote before it is saved, a commit before it reaches
-//! peers or apply, and a membership before it enters the log.
+//! A *vote* is a term and the member voted for in it. openraft calls a vote *committed* once a quorum has
+//! granted it, so a committed vote names the leader of its term.
+//!
+//! openraft's core has the vote and the commit index too. But on a busy member a request to the core waits
+//! behind all other work, and a linearizable read would need such requests on two members. Everything that
+//! the core sends out passes through this crate, and is recorded here first: a vote before it is saved, a
+//! commit before it reaches peers or apply, and a membership before it enters the log.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +30,8 @@ pub(crate) struct VoteSave {
     pub(crate) vote: Option<Vote>,
     /// Whether the fsync is in progress. openraft's core does nothing else until it completes.
     pub(crate) in_progress: bool,
-    /// When the fsync completed, if that was in this incarnation.
+    /// When the fsync completed; `None` while it is in progress, and for a vote that was recovered at
+    /// startup.
     pub(crate) saved_at: Option<Instant>,
 }
 
@@ -35,13 +39,14 @@ pub(crate) struct VoteSave {
 struct Known {
     /// The newest vote. It is recorded here before its fsync, and granted only afterwards.
     vote: Option<Vote>,
-    /// Whether the vote was cast in this incarnation. The leader of an earlier one no longer leads, and may
-    /// have reported commits that it did not save.
+    /// Whether this process cast the vote. A member that led before a restart must not confirm reads with
+    /// that vote: it may have announced commits that it did not save, so its commit index can be too low.
     is_of_this_incarnation: bool,
     committed: Option<LogId>,
-    /// Index of the newest membership that has entered the log since startup, unless it has left it.
+    /// The index of the newest membership entry that was appended since startup; `None` if that entry has
+    /// been truncated or replaced by a snapshot.
     membership: Option<u64>,
-    /// The highest index that a read was given.
+    /// The highest read index that was returned so far.
     read_index: u64,
 }
 
@@ -71,8 +76,8 @@ impl VoteState {
     /// If it does not advance the vote, on which the confirmation of reads relies.
     pub(crate) fn votes(&self, vote: Vote) {
         let mut known = self.known.lock();
-        // openraft treats the recovered vote of a former leader as not committed, so only its term is
-        // binding.
+        // After a restart, openraft saves a former leader's vote again as uncommitted, which compares as
+        // lower. The term and the candidate stay the same, so that is not a step back.
         let advances =
             |old: Vote| old <= vote || !known.is_of_this_incarnation && old.leader_id == vote.leader_id;
         assert!(
@@ -107,8 +112,8 @@ impl VoteState {
         *self.saving.borrow()
     }
 
-    /// Checks that this member may follow the leader of `vote`. The error is its own vote, which rules that
-    /// out.
+    /// Checks that this member may follow the leader of `vote`. If its own vote rules that out, it returns
+    /// its own vote as the error.
     pub(crate) fn admits(&self, vote: &Vote) -> Result<(), Vote> {
         match self.known.lock().vote {
             Some(own) if !own.le(vote) => Err(own),
@@ -121,7 +126,8 @@ impl VoteState {
         self.known.lock().committed
     }
 
-    /// Returns the vote of the leader that member `id`, which is this one, follows.
+    /// Returns the vote of the leader that this member (`id`) follows; `None` if it knows no leader or is the
+    /// leader itself.
     pub(crate) fn followed(&self, id: u64) -> Option<Vote> {
         let vote = self.known.lock().vote?;
         (vote.committed && vote.leader_id.voted_for != id).then_some(vote)
@@ -133,15 +139,16 @@ impl VoteState {
         known.committed = known.committed.max(Some(upto));
     }
 
-    /// Returns this member's newest committed entry if one of `ids`, from the log of the leader of `vote`,
-    /// shows that the leader lacks it. Raft rules that out, unless the others were restored from older data.
+    /// Checks `ids`, which are from the log of the leader of `vote`, against this member's newest committed
+    /// entry. Returns that entry if `ids` prove that the leader does not have it. Raft rules that out, unless
+    /// the other members were restored from older data.
     pub(crate) fn contradicted_commit(
         &self,
         vote: &Vote,
         ids: impl IntoIterator<Item = LogId>,
     ) -> Option<LogId> {
         let known = *self.known.lock();
-        // The leader of an earlier term need not have the entry, and is refused anyway.
+        // A leader of an earlier term need not have the entry, and its requests are refused anyway.
         if known
             .vote
             .is_some_and(|own| own.leader_id.term > vote.leader_id.term)
@@ -150,7 +157,8 @@ impl VoteState {
         }
         let committed = known.committed?;
         let own = position(&committed);
-        // Within one log, terms do not decrease.
+        // Within one log, terms never decrease as the index grows. Two entries that violate that order cannot
+        // be in the same log.
         let contradicts = |id: LogId| {
             let other = position(&id);
             other.index <= own.index && other.term > own.term
@@ -222,6 +230,8 @@ impl VoteState {
             return known.committed;
         }
         let (vote, committed) = known.leadership(id)?;
+        // The caller's `membership` can lag behind the log. A quorum of an outdated membership proves
+        // nothing, because the newer one may already have elected another leader.
         let is_newest = membership.log_id().as_ref().map(|at| at.index) >= known.membership;
         let is_quorum = |voters: &BTreeSet<u64>| {
             // Mutant: the responses of learners count.
@@ -247,9 +257,11 @@ impl VoteState {
 }
 
 impl Known {
+    /// Returns the vote by which member `id` leads and its newest committed entry, if it may confirm reads.
     fn leadership(&self, id: u64) -> Option<(Vote, LogId)> {
         let (vote, committed) = (self.vote?, self.committed?);
-        // An entry of its own term tells a leader what earlier ones have committed.
+        // A new leader's commit index can be behind that of its predecessor until it has committed an entry
+        // of its own term.
         // Mutant: a new leader serves reads before it has committed such an entry.
         let knows_all = committed.committed_leader_id().term == vote.leader_id.term
             || mutant!("read-before-first-commit");

@@ -1,5 +1,11 @@
-//! The check of a peer connection: it compares the two members' reports, gets a verdict, and acts on it.
+//! The check of a peer connection for lost state.
+//!
+//! On every connection both members send a report, with their own incarnations and their sightings of others
+//! (see [the terms](super)). This file compares the peer's report with this member's records in both
+//! directions, passes the findings to [`verdict()`], and carries out the result: it accepts the connection,
+//! closes it, or stops this member.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_proto::peer;
@@ -7,15 +13,15 @@ use kelson_storage::mutant;
 use tokio::time::Instant;
 
 use super::evidence::{
-    INCARNATIONS_MAX, NO_PROGRESS, SIGHTINGS_MAX, contradicts, is_beyond, is_void, progress_of,
+    INCARNATIONS_MAX, NO_PROGRESS, SIGHTINGS_MAX, contradicts, is_void, progress_of, shows_revert,
 };
 use super::records::unless_directory_is_gone;
 use super::verdict::{Cause, HistoryReport, Meeting, Side, Verdict, verdict};
 use super::{AmnesiaGuard, Exchange};
 
-/// Time before the start of a connection within which a newer sighting may have overtaken the connection's
-/// hello. A member that resumes from a pause reads its open connections before it accepts those that have
-/// waited.
+/// If a newer incarnation of the peer was sighted at most this long before a connection began, an older
+/// report on that connection may merely be delayed. That happens when this member resumes from a pause: it
+/// reads its open connections before it accepts those that waited in the backlog.
 pub(super) const OVERTAKEN_WITHIN: Duration = Duration::from_secs(1);
 
 impl AmnesiaGuard {
@@ -28,15 +34,17 @@ impl AmnesiaGuard {
             && self.is_new_incarnation(exchange.peer, report)
             && !mutant!("wiped-member-votes")
         {
-            // A verdict must not wait for the sighted incarnation. It is reached again below, from the
-            // records of that time.
+            // The test for a copy waits for a response from the sighted incarnation. Check first, so that a
+            // loss of state is acted on without that delay. The check is repeated below, because the records
+            // can change during the wait.
             self.check(exchange)?;
             self.refuse_copy(exchange, report).await?;
         }
         self.check_and_record(exchange).await
     }
 
-    /// Does the part of [`Self::check_peer`] that is repeated while a connection lasts.
+    /// Checks the reports, records the peer, and waits until the records are durable. This part of
+    /// [`Self::check_peer`] is repeated while a connection lasts.
     async fn check_and_record(&self, exchange: Exchange<'_>) -> Result<(), String> {
         let peer = exchange.peer;
         // Mutant: reports are neither checked nor recorded.
@@ -57,6 +65,10 @@ impl AmnesiaGuard {
         // The sighting must be durable before the peer can vote or acknowledge an entry here. Otherwise a
         // restart of this member would lose the only evidence that the peer has done so.
         self.save(required_version, unless_directory_is_gone).await?;
+        debug_assert!(
+            self.saved.load(Ordering::Acquire) >= required_version,
+            "a peer is accepted before its sighting is durable"
+        );
         // From here on the peer counts toward the quorum that admits this member.
         self.contacts.send_if_modified(|contacts| {
             let has_room = contacts.len() < SIGHTINGS_MAX || contacts.contains_key(&peer);
@@ -79,7 +91,7 @@ impl AmnesiaGuard {
         checking.await.unwrap_or(Ok(()))
     }
 
-    /// Reaches the verdict on `exchange`, and acts on it.
+    /// Computes the verdict on `exchange`, and acts on it.
     fn check(&self, exchange: Exchange<'_>) -> Result<(), String> {
         let Exchange { peer, report, .. } = exchange;
         if report.is_some_and(is_malformed) {
@@ -89,14 +101,15 @@ impl AmnesiaGuard {
 
         // Two cases are decided without a verdict.
         if let Some(report) = report {
-            // The peer is intact, and this report was only delayed. The peer will dial again.
+            // A delayed report from an intact peer can look like lost state. Close the connection without
+            // accusing the peer, which will dial again.
             let seems_outdated = meeting.peer.is_contradicted && !meeting.differs;
             if seems_outdated && self.may_be_delayed(peer, report, exchange.since) {
                 kelson_storage::cover!("delayed_report_refused");
                 return Err(format!("this report of member {peer:x} is older than another"));
             }
-            // A verdict considers this member's quorum, but a reverted process only remembers the quorum of
-            // its past.
+            // A process that was reverted with its memory always stops. The verdict would spare a member that
+            // has a quorum, but this process only remembers a quorum from before the revert.
             if self.is_reverted(report) {
                 return Err(self.stop(peer));
             }
@@ -157,14 +170,14 @@ impl AmnesiaGuard {
         })
     }
 
-    /// Whether this member's records prove that `peer`, the sender of `report`, has lost state. With
-    /// `may_be_void`, a sighting from before a restore of the peer proves nothing.
+    /// Whether this member's records prove that `peer`, the sender of `report`, has lost state. If
+    /// `may_be_void` is set, a sighting from before a restore of the peer is ignored.
     fn contradicts(&self, peer: u64, report: &peer::IncarnationReport, may_be_void: bool) -> bool {
         let sighting = self.records.lock().sightings.of(peer).copied();
         let is_older_than_sighting = sighting
             .is_some_and(|seen| !(may_be_void && is_void(&seen, report)) && contradicts(&report.own, &seen));
-        // A member publishes its name through a leader, whose term it has saved before. So it cannot be empty
-        // afterwards.
+        // A member publishes its name through a leader, and saves that leader's term first. A published
+        // member that reports no progress at all must therefore have been wiped.
         let is_wiped = progress_of(report.progress) == NO_PROGRESS && self.parts.store.has_published(peer);
         is_older_than_sighting || is_wiped
     }
@@ -183,7 +196,8 @@ impl AmnesiaGuard {
                 .any(|seen| !(may_be_void && is_void(seen, &own)) && contradicts(&self.incarnations, seen))
     }
 
-    /// Whether an intact `peer` can have sent `report` before the sighting that contradicts it was made.
+    /// Whether `report` may have come from an intact `peer` and been delayed, so that it is older than the
+    /// sighting that contradicts it.
     ///
     /// The connection is closed in either case. A wrong `true` only omits the log line and this exchange's
     /// verdict. The peer still reaches its own verdict from this member's report.
@@ -208,7 +222,7 @@ impl AmnesiaGuard {
     fn is_reverted(&self, report: &peer::IncarnationReport) -> bool {
         let progress = (self.parts.progress)();
         (report.sightings.iter())
-            .any(|seen| seen.member == self.parts.id && is_beyond(&self.incarnations, progress, seen))
+            .any(|seen| seen.member == self.parts.id && shows_revert(&self.incarnations, progress, seen))
     }
 
     /// Logs that `peer` has lost state, once for each of its incarnations. Returns the reason for closing the
@@ -235,11 +249,12 @@ fn is_malformed(report: &peer::IncarnationReport) -> bool {
     !(1..=INCARNATIONS_MAX).contains(&report.own.len()) || report.sightings.len() > SIGHTINGS_MAX
 }
 
-/// Whether a restore of the `other` member can void the sightings that `informant` has of it.
+/// Whether the sightings that `informant` has of the `other` member may be ignored if that member was
+/// restored since.
 ///
 /// A restore shows as a jump in the member's term, which [`is_void`] looks for. But if the informant has a
-/// history id that the other member lacks, the other member belongs to another history, and the informant's
-/// sightings stay valid.
+/// history id and the other member does not have the same one, the two belong to different histories, and the
+/// informant's sightings stay valid.
 fn restore_voids_records(informant: HistoryReport, other: HistoryReport) -> bool {
     informant.id == 0 || informant.id == other.id
 }

@@ -1,4 +1,9 @@
 //! The rules by which a member's incarnations are checked against a peer's sighting of them. No I/O.
+//!
+//! An *incarnation* is one run of a member's process, and a *sighting* is a peer's record of the newest
+//! incarnation that it knows, with the progress that it saw. An intact data directory still lists the sighted
+//! incarnation, and its next run started with at least that progress. [The parent module](super) has an
+//! example.
 
 use std::collections::BTreeMap;
 
@@ -33,13 +38,12 @@ pub(super) fn progress_message(progress: LogPosition) -> Option<peer::LogId> {
     })
 }
 
-/// Whether the data directory with these `incarnations`, oldest first, lacks state that the member had
-/// according to `sighting`.
+/// Whether `sighting` proves that the data directory with these `incarnations` (oldest first) has lost state.
 pub(super) fn contradicts(incarnations: &[peer::Incarnation], sighting: &peer::Sighting) -> bool {
     let earlier = incarnations.iter().take_while(|own| own.number < sighting.number);
     let from_sighting = &incarnations[earlier.count()..];
     let next = match from_sighting {
-        // The directory has not been started that often.
+        // The peer has seen a later run than any that this directory knows.
         [] => return true,
         [same, later @ ..] if same.number == sighting.number => {
             // Another process has had this number, so the directory is a copy from before that process.
@@ -48,7 +52,8 @@ pub(super) fn contradicts(incarnations: &[peer::Incarnation], sighting: &peer::S
             }
             later.first()
         }
-        // A gap in the numbers is a run of release 0.1.0, which is never sighted.
+        // The directory has earlier and later runs, but not the sighted one. An intact directory has such a
+        // gap only for a run of release 0.1.0, and peers never record a sighting of those.
         _ if from_sighting.len() < incarnations.len() => return true,
         // The sighting is older than all incarnations that the member remembers.
         [oldest, ..] => Some(oldest),
@@ -57,12 +62,12 @@ pub(super) fn contradicts(incarnations: &[peer::Incarnation], sighting: &peer::S
     next.is_some_and(|next| progress_of(next.start) < progress_of(sighting.progress))
 }
 
-/// Whether `sighting` is of the running incarnation in `incarnations`, and beyond its present `progress`.
-/// Progress never decreases, so the process was reverted together with its memory, as a virtual machine can
-/// be.
+/// Whether `sighting` is of the running incarnation, and shows more progress than its current `progress`.
+/// Progress never decreases, so the process was reverted together with its memory, as in the snapshot of a
+/// virtual machine.
 ///
 /// Only the member itself can check that: a peer may receive its reports out of order.
-pub(super) fn is_beyond(
+pub(super) fn shows_revert(
     incarnations: &[peer::Incarnation],
     progress: LogPosition,
     sighting: &peer::Sighting,
@@ -71,14 +76,14 @@ pub(super) fn is_beyond(
     incarnations.last().is_some_and(is_running) && progress < progress_of(sighting.progress)
 }
 
-/// Whether `sighting` is from before a restore that a quorum has admitted the sender of `report` to. The
-/// operator has given up what it proves.
+/// Whether `sighting` is obsolete, because the sender of `report` has been restored since, and a quorum has
+/// admitted it. The operator chose to lose the state that the sighting shows.
 pub(super) fn is_void(sighting: &peer::Sighting, report: &peer::IncarnationReport) -> bool {
     report.admitted && restore::lies_between(progress_of(sighting.progress), progress_of(report.progress))
 }
 
-/// Returns a position that the log of the sender of `report` has reached. Progress with index 0 is only a
-/// vote.
+/// Returns the highest log position that the sender of `report` is known to have reached. Progress with index
+/// 0 stands for a vote rather than an entry, and is ignored.
 pub(super) fn log_of(report: &peer::IncarnationReport) -> LogPosition {
     let starts = report.own.iter().map(|own| own.start);
     let positions = starts.chain([report.progress]).map(progress_of);
@@ -115,8 +120,9 @@ impl Sightings {
         self.by_member.remove(&member).is_some()
     }
 
-    /// Keeps `sighting` if it is newer than the known one. Of two with equal numbers and different nonces,
-    /// the first stays. Numbers go back at a restore, so across one the terms decide.
+    /// Stores `sighting` if it is newer than the known sighting of that member. If the two have equal numbers
+    /// and different nonces, the known one stays. A restore can lower the incarnation number, so across a
+    /// restore the higher term wins.
     pub(super) fn merge(&mut self, sighting: peer::Sighting) -> Merged {
         let is_restored = |earlier: &peer::Sighting, later: &peer::Sighting| {
             restore::lies_between(progress_of(earlier.progress), progress_of(later.progress))

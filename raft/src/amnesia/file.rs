@@ -1,5 +1,7 @@
-//! The file `member/incarnations`: `KELSNINC | version u32 | crc32 u32 | IncarnationFile | Extension`,
-//! little-endian.
+//! The file `member/incarnations`, which stores this member's incarnations, its sightings of its peers and,
+//! if a peer has shown that the directory lost state, the reason why it must not be used.
+//!
+//! The layout is `KELSNINC | version u32 | crc32 u32 | IncarnationFile | Extension`, little-endian.
 //!
 //! The checksum covers the protobuf messages. The file is replaced by a rename, so a crash leaves the old or
 //! the new one.
@@ -19,16 +21,17 @@ const VERSION: u32 = 1;
 /// Size of the magic, version and checksum, in bytes.
 const HEADER_BYTES: usize = 16;
 
-/// Most bytes of the URLs that are recorded, so that the file stays within the size of a [`SmallFile`].
+/// Maximum size of the recorded URLs, in bytes, so that the file stays within the size of a [`SmallFile`].
 const URL_BYTES_MAX: usize = 32 * 1024;
 
 /// Optional fields of an `IncarnationFile`, encoded behind it. Releases before 0.4.0 ignore and drop them.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Extension {
-    /// With a refusal: the directory is an old copy of this member's own.
+    /// Set together with a refusal if the directory is an old copy of this member's own data.
     #[prost(bool, tag = "16")]
     pub(super) is_old_copy: bool,
-    /// The peer URLs of the other members, which startup asks before it opens the database.
+    /// The peer URLs of the other members. Startup uses them to contact the peers before it opens the
+    /// database.
     #[prost(string, repeated, tag = "17")]
     pub(super) peer_urls: Vec<String>,
 }
@@ -43,7 +46,7 @@ pub(super) struct IncarnationFile {
 }
 
 impl IncarnationFile {
-    /// Names the file of `data_dir`.
+    /// Returns a handle on the file in `data_dir`, without accessing the disk.
     pub(super) fn of(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         let file = SmallFile::new(disk, data_dir.join("member").join("incarnations"));
         Self { file }

@@ -17,6 +17,26 @@
 //!   sighting *contradicts* the member.
 //! * The *history id* is a random number that names a cluster's lineage. A restore replaces it.
 //!
+//! # Example: a member returns with an empty disk
+//!
+//! Member 1 commits entry 9 together with member 2, while member 3 lags at entry 5. If member 2 now loses its
+//! disk and votes for member 3, those two are a quorum without entry 9, and an acknowledged write is lost.
+//!
+//! 1. While all is well, member 2 reports its incarnation (number 1, with a random nonce) and its progress.
+//!    Member 1 saves that as its sighting of member 2, and passes the sighting on to member 3.
+//! 2. Member 2 restarts on an empty directory. It is incarnation 1 again, but with another nonce. An empty
+//!    member does not vote until a quorum has admitted it.
+//! 3. Member 2 connects to member 3. The sighted incarnation is not in member 2's list, so member 3 closes the
+//!    connection. This works even if member 1 is down.
+//! 4. Member 2 finds the same contradiction in member 3's report. It marks its directory as unusable and
+//!    exits, and must be replaced by a new member.
+//!
+//! After an ordinary restart, member 2 would have listed the sighted incarnation, followed by a new one that
+//! starts at entry 9 or later. An old copy of its directory either does not list the sighted incarnation, or
+//! starts below entry 9.
+//!
+//! The test `a_member_returns_with_an_empty_disk` in `tests.rs` runs this example.
+//!
 //! # How a loss is detected
 //!
 //! 1. At startup, the member adds a new incarnation to its file (`open.rs`, `file.rs`).
@@ -39,9 +59,8 @@
 //!   peers that do not contradict it. Peers do not record the member before that, so a start on a wrong
 //!   directory does not lock out the real directory.
 //! * Any other member first waits for responses from its peers, for at most an election timeout. The code
-//!   calls that *hearing* them. The wait lets a member with outdated records learn that a quorum has gone on
-//!   without it, before it can depose that quorum's leader.
-//!
+//!   calls that *hearing* them. The wait lets a member with outdated records learn that a quorum has
+//!   continued without it, before it can depose that quorum's leader.
 //! `restore.rs` covers the restore of all members from copies. `docs/internals/lost-disks.md` compares all
 //! mechanisms, and `docs/operations.md` lists the losses that no peer can detect.
 
@@ -87,7 +106,7 @@ pub(crate) trait AppliedState: Send + Sync {
     /// Whether the state holds the name of member `id`. This covers a peer that last ran release 0.1.0, of
     /// which there is no sighting.
     fn has_published(&self, id: u64) -> bool;
-    /// Whether member `id` was removed. Its sighting is dropped, since its id is refused anyway.
+    /// Whether member `id` was removed. Its sighting can be dropped, because a removed id is refused anyway.
     fn is_removed(&self, id: u64) -> bool;
     fn history_id(&self) -> Option<HistoryId>;
     /// Returns the term of the newest applied entry.
@@ -145,8 +164,8 @@ pub(crate) struct GuardParts {
     pub(crate) store: Box<dyn AppliedState>,
     /// Whether this member was added to a running cluster.
     pub(crate) joined: bool,
-    /// Whether this member starts a new cluster. The mark of a refused directory is then cleared, because
-    /// there is no peer that its loss could mislead.
+    /// Whether this member was started with `--force-new-cluster`. A refusal of its directory is then
+    /// cleared, because the new cluster has no peer that relies on the lost state.
     pub(crate) is_forced: bool,
     pub(crate) executor: Executor,
     pub(crate) fault: FaultSignal,
@@ -157,7 +176,7 @@ pub(crate) struct AmnesiaGuard {
     parts: GuardParts,
     /// This member's incarnations, oldest first. The last one is the running process.
     incarnations: Vec<peer::Incarnation>,
-    /// Whether this run began on the empty directory of a founding member.
+    /// Whether this process started on an empty directory, as an initial member of a new cluster.
     is_bootstrapping: bool,
     /// Whether this is the first run on data from a snapshot or from etcd.
     is_imported: bool,
@@ -168,7 +187,8 @@ pub(crate) struct AmnesiaGuard {
     writing: Arc<tokio::sync::Mutex<()>>,
     /// Wakes [`Self::run`] when a peer has contradicted this member.
     refused: Notify,
-    /// Whether this member needs no further consent of a quorum to take part in Raft.
+    /// Whether this member is admitted: it started with intact data, or a quorum has confirmed that it has no
+    /// record against this member.
     admitted: watch::Sender<bool>,
     /// Whether the wait for the peers' responses at startup is over. It is true from the start on a member
     /// that waits for admission instead.
@@ -184,12 +204,12 @@ impl AmnesiaGuard {
         (self.parts.progress)() == NO_PROGRESS
     }
 
-    /// Whether this member needs no quorum's consent to take part in Raft.
+    /// Whether this member is admitted, so that it does not have to wait for the consent of a quorum.
     pub(crate) fn is_admitted(&self) -> bool {
         *self.admitted.borrow()
     }
 
-    /// Whether this member has given its peers the time to contradict it.
+    /// Whether the wait at startup, in which the peers can contradict this member, is over.
     pub(crate) fn has_heard(&self) -> bool {
         *self.has_heard.borrow()
     }

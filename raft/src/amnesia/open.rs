@@ -18,12 +18,15 @@ impl AmnesiaGuard {
     ///
     /// # Errors
     /// The file cannot be read or written, or an earlier incarnation marked the directory as unusable.
+    ///
+    /// The refusal that an earlier process left in the file is checked first. A member that has lost state
+    /// must stay stopped even if the peer that proved it is unreachable now.
     pub(crate) fn open(parts: GuardParts) -> Result<Self, Fault> {
         let file = parts.file();
         let (mut content, mut extension) = file.read()?;
 
-        // A forced cluster has no peer that this member's loss could mislead. But an empty directory has no
-        // data to continue from, so it stays refused.
+        // After `--force-new-cluster` no peer relies on the state that this member lost, so the refusal is
+        // cleared. But an empty directory has no data to continue from, so it stays refused.
         if parts.is_forced && !content.was_empty {
             extension.is_old_copy = false;
             content.refusal.clear();
@@ -51,7 +54,7 @@ impl AmnesiaGuard {
         Ok(Self {
             is_bootstrapping: !has_data && !parts.joined,
             is_imported: has_data && parts.incarnation == 1,
-            // The wait for admission includes hearing the peers.
+            // A member that must wait for admission needs no separate wait for its peers' responses.
             has_heard: watch::Sender::new(!is_admitted),
             parts,
             incarnations: content.own,
@@ -77,16 +80,17 @@ fn add_incarnation(incarnations: &mut Vec<peer::Incarnation>, parts: &GuardParts
         _ => progress,
     };
 
-    // The WAL counts the incarnations. If only the WAL was replaced by an older one, this file has numbers
-    // that the WAL has not reached. Without them, the peers' sightings contradict this member, as they
-    // should.
+    // The incarnation number comes from the WAL. If only the WAL was replaced by an older one, this file
+    // lists runs that the WAL does not know. Dropping them lets the peers' sightings contradict this member,
+    // which has indeed lost state.
     incarnations.retain(|own| own.number < parts.incarnation);
     let excess = incarnations.len().saturating_sub(INCARNATIONS_MAX - 1);
     incarnations.drain(..excess);
 
     if let Some(term) = parts.term_before_restore {
-        // Peers may have seen the copy's last vote. That vote is beyond the end of the log if the member had
-        // just handed over its leadership. An additional incarnation accounts for it.
+        // Peers may have seen the copy's last vote, which is beyond the end of its log if the member had just
+        // transferred its leadership. Add an incarnation that starts at that vote, so that such a sighting
+        // does not contradict the restored member.
         incarnations.push(peer::Incarnation {
             number: parts.incarnation - 1,
             nonce: parts.executor.random(),

@@ -1,4 +1,8 @@
 //! [`Records`]: what this member knows about its peers, and when that is written to the disk.
+//!
+//! Each change increments a version. The sighting of a peer's new incarnation must be durable before that
+//! peer's connection is used, because it is the evidence against a later loss of the peer's disk. A peer's
+//! progress changes constantly, so it is only saved periodically.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,13 +23,14 @@ use super::file::{Content, Extension};
 /// fsyncs.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 
-/// What a refusal leaves in the data directory.
+/// The mark that a refusal leaves in the data directory, for the next startup to find.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Mark {
     /// No mark: the member can run again once the other cluster is stopped.
     #[default]
     None,
-    /// The directory is an old copy, which startup may resume or set aside.
+    /// The directory is an old copy. Startup may resume it as part of a restore, or rename it and join as a
+    /// new member.
     OldCopy,
     /// The directory must not be used.
     Unusable,
@@ -37,7 +42,7 @@ pub(super) struct Records {
     pub(super) sightings: Sightings,
     /// Why this directory must not be used; empty while no peer has contradicted it.
     pub(super) refusal: String,
-    /// What the refusal leaves in the directory.
+    /// How the directory is marked because of the refusal.
     pub(super) mark: Mark,
     /// The newest known peer URLs of the other members.
     pub(super) peer_urls: Vec<String>,
@@ -78,8 +83,9 @@ impl AmnesiaGuard {
             }),
             _ => None,
         };
-        // The peer also passes on its sightings of third members. Until this member has heard its peers, it
-        // keeps its own sightings of them instead, because those may be the evidence that stops them.
+        // The peer also passes on its sightings of third members. They are ignored until this member's wait
+        // at startup is over. They could overwrite this member's own sightings, which may be the evidence
+        // that those members have lost state.
         let indirect = report.sightings.iter().filter(|seen| {
             let is_third_member = seen.member != self.parts.id && seen.member != peer;
             self.has_heard() && is_third_member && !self.parts.store.is_removed(seen.member)
@@ -99,7 +105,8 @@ impl AmnesiaGuard {
                     records.version += 1;
                     records.required = records.version;
                     records.sighted_at.insert(sighting.member, Instant::now());
-                    // Each copy is now either the sighted incarnation, or contradicted by it.
+                    // The known copies no longer need to be listed. Each of them either is the newly sighted
+                    // incarnation, or is contradicted by it.
                     records.copies.remove(&sighting.member);
                 }
             }
@@ -138,8 +145,8 @@ impl AmnesiaGuard {
         }
     }
 
-    /// Writes the records unless `version` is durable already. `fatal` selects the errors that stop the
-    /// member.
+    /// Writes the records unless `version` is durable already. `fatal` is called with a write error, and
+    /// returns it if it should stop the member. Every error is also returned as text.
     pub(super) async fn save(&self, version: u64, fatal: fn(Fault) -> Option<Fault>) -> Result<(), String> {
         let is_saved = || self.saved.load(Ordering::Acquire) >= version;
         if is_saved() {
@@ -173,6 +180,10 @@ impl AmnesiaGuard {
     /// Returns the content of the file, and the version of the records that it holds.
     fn content(&self) -> (Content, u64) {
         let records = self.records.lock();
+        debug_assert!(
+            records.required <= records.version,
+            "a version that does not exist is required"
+        );
         let is_marked = records.mark != Mark::None;
         let content = peer::IncarnationFile {
             own: self.incarnations.clone(),

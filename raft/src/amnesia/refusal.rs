@@ -1,4 +1,8 @@
-//! The ways in which the guard stops this member, with the message that each gives to the operator.
+//! Stops this member when its data must not be used, with a message that tells the operator what to do.
+//!
+//! A *refusal* closes all further peer connections at once. The guard's task then saves the refusal in the
+//! data directory, and raises the fault that ends the process. An *informant* is the peer whose records prove
+//! the loss.
 
 use kelson_storage::revision::LogPosition;
 
@@ -6,11 +10,11 @@ use super::AmnesiaGuard;
 use super::records::Mark;
 use crate::error::{lost_state, replacement_steps};
 
-/// The finding about a directory that has data, but less than a peer has seen.
+/// The part of the message for a directory that has data, but less than a peer has seen.
 const OLD_COPY: &str = "this data directory is older than that run: it is an old copy, or lost writes after an fsync (to \
                         restore all members from copies, see docs/recovery.md)";
-/// The finding about a directory whose cluster was bootstrapped empty, although a peer knows this member from
-/// before.
+/// The part of the message for a directory whose cluster was bootstrapped empty, although a peer knows this
+/// member from an earlier cluster.
 const RECREATED: &str = "this data directory is older than that run, or was recreated: its cluster was bootstrapped empty (to \
     keep it nevertheless, stop that member, and start with --restored=TOKEN)";
 
@@ -21,7 +25,8 @@ impl AmnesiaGuard {
         if self.is_empty() {
             return self.stop_for_loss(informant, "this data directory was empty", Mark::Unusable);
         }
-        // Setting a restored directory aside would undo the restore.
+        // With `--self-heal`, startup renames an old copy and joins as a new member. For a restored directory
+        // that would undo the restore, so it gets the mark that needs an operator.
         let mark = if self.is_restored() {
             Mark::Unusable
         } else {
@@ -30,8 +35,8 @@ impl AmnesiaGuard {
         self.stop_for_loss(informant, OLD_COPY, mark)
     }
 
-    /// Stops this member because its cluster was bootstrapped empty in the place of an older one, which
-    /// `informant` belongs to. Returns the reason.
+    /// Stops this member because its cluster was bootstrapped empty in place of an older cluster, to which
+    /// `informant` belongs. Returns the reason.
     pub(super) fn stop_as_recreated(&self, informant: u64) -> String {
         self.stop_for_loss(informant, RECREATED, Mark::Unusable)
     }
@@ -46,8 +51,8 @@ impl AmnesiaGuard {
 
     /// Stops this member because `peer` has a quorum with another history. Returns the reason.
     ///
-    /// A member that has a quorum itself leaves no
-    /// mark, since either of the two clusters can be the wanted one.
+    /// If this member has a quorum too (`has_quorum`), its directory is not marked, because the operator may
+    /// want to keep either of the two clusters.
     pub(super) fn stop_for_quorum(&self, peer: u64, has_quorum: bool) -> String {
         let mark = if has_quorum { Mark::None } else { Mark::Unusable };
         self.refuse(mark, format!(
@@ -61,8 +66,8 @@ impl AmnesiaGuard {
         ))
     }
 
-    /// Stops this member because it has committed the entry at `committed`, which `peer` lacks although it
-    /// leads or has followed a leader. Returns the reason.
+    /// Stops this member because it has committed the entry at `committed`, and `peer` does not have that
+    /// entry although it leads or has followed a later leader. Returns the reason.
     pub(crate) fn stop_ahead(&self, peer: u64, committed: LogPosition) -> String {
         self.refuse(Mark::Unusable, format!(
             "this member has committed the log up to {committed}, and member {peer:x} has another history: the \
@@ -72,7 +77,7 @@ impl AmnesiaGuard {
         ))
     }
 
-    /// Records the refusal unless there is an earlier one, and returns the refusal that counts.
+    /// Records the refusal unless there is an earlier one, and returns whichever is in effect.
     fn refuse(&self, mark: Mark, refusal: String) -> String {
         let mut records = self.records.lock();
         if records.refusal.is_empty() {

@@ -1,24 +1,26 @@
 //! The restore of a whole cluster from copies of its data directories.
 //!
-//! The operator declares it with `--restored`, which deletes `member/incarnations` on every member. The
-//! copies can be of different moments, so the members that start first may continue from an older log
-//! position than that of a member that starts later. Four rules keep the two histories apart:
+//! The operator declares such a restore with `--restored`, which deletes `member/incarnations` on every
+//! member. The copies can have been taken at different times, so the members that start first may continue
+//! from an older log position than that of a member that starts later. Four rules keep the two histories
+//! apart:
 //!
 //! * A restored member moves to a term that no copy has used ([`term_after`]). Equal log positions then still
 //!   mean equal logs, and no copy can win an election against an entry that was written after the restore.
 //! * It takes no part in Raft until a quorum has admitted it, like a member that starts empty. It does not
 //!   campaign while a voter with a newer log is connected.
-//! * A member whose committed entries a leader lacks stops (`vote_state.rs`), and its state is no reason for
-//!   another to stop (`node/consistency.rs`).
-//! * Its leader sets a new history id (`history.rs`), which separates two restores from the same copies.
+//! * A member stops if its leader does not have an entry that it has committed (`vote_state.rs`). Its
+//!   differing state does not make any other member stop (`node/consistency.rs`).
+//! * The leader of the restored cluster sets a new history id (`history.rs`), which separates two restores
+//!   from the same copies.
 
 use kelson_storage::revision::LogPosition;
 
 /// The candidate in the vote with which a restored member enters its new term. No member has this id.
 pub(crate) const NO_CANDIDATE: u64 = 0;
 
-/// The least number of terms that a restore skips. It is more than the elections between two copies of a
-/// cluster.
+/// The minimum number of terms that a restore skips. It exceeds the number of elections that can happen
+/// between two copies of a cluster, so a jump of this size identifies a restore.
 const TERMS_SKIPPED_MIN: u64 = 1 << 20;
 
 /// Returns the term for a member that is restored from a copy of term `term`.

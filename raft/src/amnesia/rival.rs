@@ -1,9 +1,10 @@
 //! Detection of a copy of a data directory that is started while the original still runs, as on a cloned
 //! virtual machine.
 //!
-//! The copy's report looks like that of a restarted member. A sighting of the copy would contradict the
-//! original, and stop it for good. So before a new incarnation is recorded, the sighted one gets a request on
-//! its standing connection. A response proves that both run, and the copy is refused.
+//! The copy's report looks like that of a restarted member. If the peers recorded the copy as the member's
+//! newest incarnation (a *sighting*), that record would contradict the original, and stop it permanently. So
+//! before a new incarnation is recorded, the previously sighted one gets a request on its open connection. A
+//! response proves that both are running, and the copy is refused.
 //!
 //! This only protects availability. If the original does not respond, the copy takes its place like any
 //! restarted member, and the original stops when it returns.
@@ -17,7 +18,7 @@ use super::{AmnesiaGuard, Exchange};
 /// original responds.
 const COPIES_MAX: usize = 16;
 
-/// Reaches the process that this member's standing connection to a peer leads to.
+/// Sends a request to the process at the other end of this member's existing connection to a peer.
 pub(crate) trait RollCall: Send + Sync {
     /// Returns the report with which that process of `peer` responds to a new request, or `None` if it does
     /// not respond or there is no connection. With `awaits_first_dial`, it first waits for the outcome of the
@@ -27,8 +28,8 @@ pub(crate) trait RollCall: Send + Sync {
 }
 
 impl AmnesiaGuard {
-    /// Sets the means to reach a sighted incarnation. Without it, no copy is detected. A second call changes
-    /// nothing.
+    /// Sets the [`RollCall`] with which the sighted incarnation is reached. Without one, no copy is detected.
+    /// A second call changes nothing.
     pub(crate) fn set_roll_call(&self, roll_call: Box<dyn RollCall>) {
         self.roll_call.get_or_init(|| roll_call);
     }
@@ -51,17 +52,18 @@ impl AmnesiaGuard {
         let peer = exchange.peer;
         let is_known_copy = (self.records.lock().copies.get(&peer))
             .is_some_and(|copies| copies.iter().any(|copy| has_run_as(report, *copy)));
-        // A known copy must not take over while the original restarts. It may do so once it responds at the
-        // member's peer URL, which shows that an operator has moved the member.
+        // A known copy must not take over while the original restarts. It is considered again only when it
+        // responds to this member's request at the peer URL, which shows that an operator has moved the
+        // member.
         if is_known_copy && !exchange.is_response {
             return Err(refusal(peer));
         }
         let (Some(roll_call), Some(running)) = (self.roll_call.get(), report.own.last()) else {
             return Ok(());
         };
-        // A member that is starting has no connection to the original yet. It does not wait for one if the
-        // peer is starting too, because each would wait for the other. Only a peer that has heard its peers
-        // passes on its sightings of them.
+        // If this member is still starting, it has no connection to the original yet, and waits for its first
+        // dial. It does not wait if the peer is starting too, because each would wait for the other. A peer
+        // has finished starting if its report has sightings of third members.
         let has_peer_heard = report.sightings.iter().any(|seen| seen.member != self.parts.id);
         let awaits_first_dial = !self.has_heard() && has_peer_heard && !exchange.is_response;
         let Some(response) = roll_call.call(peer, awaits_first_dial).await else {
@@ -70,7 +72,8 @@ impl AmnesiaGuard {
 
         let mut records = self.records.lock();
         let is_sighted = (records.sightings.of(peer)).is_some_and(|seen| is_running(&response, seen.nonce));
-        // The process that has responded may be the sender of `report` itself, or its successor.
+        // There are two processes only if the responder is the sighted one. It may instead be the sender of
+        // `report` itself, or a later run on the same directory.
         if !is_sighted || has_run_as(&response, running.nonce) {
             return Ok(());
         }

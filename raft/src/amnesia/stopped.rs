@@ -1,4 +1,5 @@
-//! The records of a stopped member, for startup and the offline tools. Every call blocks.
+//! Reads the file `member/incarnations` of a member that is not running, for startup and the offline tools.
+//! The file says whether a peer has shown that the directory lost state. Every call blocks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ pub struct Records {
     /// Whether the refused directory holds no vote and no entry from a leader, so that deleting it loses
     /// nothing.
     pub was_empty: bool,
-    /// Whether the refused directory is an old copy of this member's own, with nothing that its cluster
-    /// lacks.
+    /// Whether the refused directory is an old copy of this member's own data, so that it holds nothing that
+    /// the cluster does not have.
     pub is_old_copy: bool,
     /// The peer URLs of the other members. Releases before 0.4.0 record none.
     pub peer_urls: Vec<String>,
@@ -38,7 +39,8 @@ pub fn records(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Records, Fault> {
     })
 }
 
-/// Declares that `data_dir` was restored from a copy, by deleting its records.
+/// Declares that `data_dir` was restored from a copy, by deleting its records. A node that finds a log
+/// without records treats the directory as restored.
 ///
 /// # Errors
 /// [`Fault::Io`].

@@ -99,6 +99,35 @@ impl Member {
     }
 }
 
+/// The example of the module documentation.
+#[tokio::test]
+async fn a_member_returns_with_an_empty_disk() {
+    let disk = Arc::new(FaultyDisk::new());
+    disk.create_directory(Path::new("/member")).unwrap();
+    let (first, third) = (start(1, 1, at(2, 9), None), start(3, 1, at(2, 5), None));
+    let second = start_on(disk.clone(), 2, 1, at(2, 9), None);
+    for member in [&first, &second, &third] {
+        member.guard.admit();
+    }
+    first.hears(&second).await.unwrap();
+    third.hears(&first).await.unwrap();
+
+    let wiped = start(2, 1, evidence::NO_PROGRESS, None);
+    assert!(!wiped.guard.is_admitted());
+    let reason = third.hears(&wiped).await.unwrap_err();
+    assert!(reason.contains("empty or outdated data directory"), "{reason}");
+    let reason = wiped.hears(&third).await.unwrap_err();
+    assert!(reason.contains("this data directory was empty"), "{reason}");
+    assert!(wiped.guard.records.lock().mark == records::Mark::Unusable);
+
+    let old_copy = start_on(Arc::new(disk.restart()), 2, 2, at(2, 7), None);
+    third.hears(&old_copy).await.unwrap_err();
+
+    let restarted = start_on(disk, 2, 2, at(2, 9), None);
+    third.hears(&restarted).await.unwrap();
+    restarted.hears(&third).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_process_that_is_reverted_with_its_memory_stops() {
     let (informant, reverted) = (start(1, 1, at(2, 9), None), start(2, 1, at(2, 5), None));

@@ -1,13 +1,15 @@
-//! [`verdict`]: what a member does when it meets a peer. No I/O.
+//! [`verdict`]: what a member does after it has compared its records with a peer's. No I/O.
 //!
-//! Each end of a connection reaches its own verdict, from the two members' reports and a few local facts.
-//! There are two rules:
+//! Each end of a connection reaches its own verdict, from the two members' reports and a few local facts. A
+//! member is *contradicted* if the other end, the *informant*, has a record that proves that the member lost
+//! state. There are two rules:
 //!
-//! A member that has lost state stops, because it must not vote. The exception is a member that has a quorum
-//! or was just restored, and whose informant has no quorum.
-//!
-//! If two members have different histories, a member stops only if the other has a quorum that lists it, or
-//! if its own cluster was bootstrapped empty by accident.
+//! 1. A contradicted member stops, because it must not vote. The exception is a member that has a quorum or
+//!    was just restored, and whose informant has no quorum. That informant is probably left over from before
+//!    a restore.
+//! 2. If two members have different histories, a member stops only if the other has a quorum and lists it as
+//!    a member, or if its own cluster was bootstrapped empty by accident. Otherwise it only closes the
+//!    connection.
 
 /// What a member tells a peer about its history. It is part of every hello and of every incarnation report.
 /// Releases before 0.4.0 send none.
@@ -31,13 +33,13 @@ pub(crate) struct HistoryReport {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Side {
     pub(super) history: HistoryReport,
-    /// Whether the other end knows this one from a run that its directory lacks.
+    /// Whether the other end has a record that proves that this end has lost state.
     pub(super) is_contradicted: bool,
-    /// Whether the other end knows this one from any run.
+    /// Whether the other end has any record of this end having run.
     pub(super) is_known: bool,
 }
 
-/// What a member knows when it has a peer's reports.
+/// The facts on which a member bases its verdict, once it has a peer's reports.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Meeting {
     pub(super) own: Side,
@@ -48,7 +50,8 @@ pub(super) struct Meeting {
     pub(super) is_empty: bool,
     /// Whether this member was restored or adopted, and its cluster has no history id yet.
     pub(super) is_restored: bool,
-    /// Whether the peer's reports are responses. A request may have waited in a backlog since an earlier run.
+    /// Whether the peer's reports are a response to this member's request, and so are current. A request from
+    /// the peer may have waited in the listen backlog for a long time.
     pub(super) is_response: bool,
 }
 
@@ -71,9 +74,10 @@ pub(super) enum Verdict {
 pub(super) enum Cause {
     /// Its directory is empty, or is an old copy.
     LostState,
-    /// Its cluster was bootstrapped on empty directories, in the place of one that still has a member.
+    /// Its cluster was bootstrapped on empty directories, in place of an older cluster that still has a
+    /// running member.
     Recreated,
-    /// A quorum that lists it has another history.
+    /// It belongs to another history than a quorum that lists it as a member.
     OtherHistory,
 }
 
@@ -82,8 +86,8 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
     let Meeting {
         own, peer, differs, ..
     } = *meeting;
-    // Whether the peer's side wins if the two have different data. For that it must be a quorum that lists
-    // this member.
+    // Whether this member must yield if the two have different data. The peer must have a quorum and list
+    // this member, and its cluster must not be an accidental empty one.
     let peer_prevails =
         peer.history.has_quorum && peer.history.lists_receiver && !is_recreated(peer, own, differs);
 
@@ -103,8 +107,8 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
         };
     }
     if peer.is_contradicted {
-        // Old copies have formed a quorum without this member. They serve clients, and this member cannot, so
-        // it stops although its data is newer.
+        // The peer runs on an old copy. If such copies have formed a quorum without this member, they are
+        // serving clients and this member cannot. It then stops, although its data is newer.
         let is_left_out = peer_prevails && !own.history.has_quorum && meeting.is_response;
         return if is_left_out {
             Verdict::Stop(Cause::OtherHistory)
@@ -124,11 +128,12 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
     Verdict::Stop(Cause::LostState)
 }
 
-/// Whether the cluster of `member` was bootstrapped empty in the place of an older cluster, to which
-/// `informant` belongs. `differs` is whether the two have different histories.
+/// Whether the cluster of `member` was bootstrapped empty in place of an older cluster, to which `informant`
+/// belongs. `differs` is whether the two have different histories.
 fn is_recreated(member: Side, informant: Side, differs: bool) -> bool {
-    // If the member's cluster knows the informant, it is not the younger cluster: the informant was restored
-    // or recreated.
+    // The informant's cluster is the older one if it knows the member from an earlier run, and the member has
+    // never seen the informant. If the member has seen it, the informant may be the one that was restored or
+    // recreated.
     let informant_is_older = member.is_contradicted && !informant.is_known;
     // A cluster that is too young to have a history id counts as another history too.
     informant_is_older && member.history.began_empty && (differs || member.history.id == 0)

@@ -90,7 +90,7 @@ impl Campaign {
             turn_of(*id) < own_turn && Some(*id) != leader && self.context.links.to(*id).can_lead()
         };
         Situation {
-            may_stand: !save.in_progress && server.state != ServerState::Leader && is_voter,
+            may_campaign: !save.in_progress && server.state != ServerState::Leader && is_voter,
             alone: voters().eq([server.id]),
             defers: self.context.health.delivery.failed_in.borrow().is_some(),
             is_just_adopted: self.adopted.is_some() && self.last_log() == self.adopted,

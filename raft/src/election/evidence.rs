@@ -16,8 +16,8 @@ use tokio::time::Instant;
 const LEASE_PERCENT: u32 = 25;
 
 /// Time for which a follower refuses to vote after the leader's last message while the leader's connection is
-/// open, in percent of the election timeout. It must expire before another follower campaigns, which may have
-/// missed the last heartbeat.
+/// open, in percent of the election timeout. It is below 100% because another follower may have missed the
+/// last heartbeat, and so campaigns earlier; the lease must have expired by then.
 pub(super) const CONNECTED_LEASE_PERCENT: u32 = 75;
 
 /// The signs that the leader is alive or dead, shared by all peer connections.
@@ -48,8 +48,8 @@ impl LeaderEvidence {
         });
     }
 
-    /// Records an append of `leader`. It does not undo the end of the heartbeat connection, because a dead
-    /// leader's last append can arrive after that.
+    /// Records an append from `leader`. Unlike a heartbeat, it does not clear `is_lost`, because a dead
+    /// leader's last append can arrive after its heartbeat connection has closed.
     pub(crate) fn append_received(&self, leader: u64) {
         let mut heard = self.heard.lock();
         *heard = Some(Heard {

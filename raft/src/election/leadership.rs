@@ -1,8 +1,9 @@
 //! Leader tracking: the leader that this member reports to clients and forwards to.
 //!
-//! openraft keeps reporting a leader for as long as a member is partitioned from it. Here a follower reports
-//! a leader only while it receives its messages, and for two election timeouts after the last. A leader
-//! reports itself until it decides to step down, even if its disk keeps openraft from doing so.
+//! openraft keeps reporting a leader for as long as a member is partitioned from it. Clients would then wait
+//! on a member that cannot serve them. Here a follower reports a leader only until two election timeouts
+//! after that leader's last message. A leader stops reporting itself as soon as it decides to step down, even
+//! if a stalled disk keeps openraft from carrying that out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,7 @@ pub(crate) struct LeadershipHistory {
 }
 
 impl LeadershipHistory {
-    /// The leader is another one now, or none.
+    /// Records a change of the leader, including a change to or from no leader.
     fn changed(&mut self, before: Leadership, after: Leadership, now: Instant) {
         if before.leader != 0 {
             self.lost_at = Some(now);
@@ -98,7 +99,8 @@ pub(crate) async fn watch_leadership(
             let server = metrics.borrow_and_update();
             let current = saved_leader(&server);
             if current != named {
-                // A new leader's name comes from its own message: that is hearing it.
+                // openraft learns of a new leader from that leader's own message, so the change counts as
+                // contact with it.
                 (named, named_at) = (current, now);
             }
             let term = server.vote.leader_id.term;
@@ -112,7 +114,8 @@ pub(crate) async fn watch_leadership(
             let leader = current.filter(is_alive).unwrap_or(0);
             Leadership { leader, term }
         };
-        // After a restart, the saved vote names a leader that may be long gone.
+        // After a restart, the saved vote names a leader that may be long gone. So the peer directory counts
+        // only a leader that this process has heard from.
         let is_heard = evidence.heard().is_some_and(|heard| heard.leader == seen.leader);
         context
             .directory
@@ -144,8 +147,9 @@ pub(crate) async fn watch_leadership(
     }
 }
 
-/// The leader of the term that this member has saved. openraft names a leader before its term is on disk, and
-/// with it the term that is: the pair would be of a leader and another one's term.
+/// Returns the leader of the term that this member has saved. openraft names a new leader before that
+/// leader's term is on disk, but reports the term that is on disk. Using both would pair a leader with its
+/// predecessor's term.
 fn saved_leader(server: &RaftServerMetrics<TypeConfig>) -> Option<u64> {
     server
         .current_leader

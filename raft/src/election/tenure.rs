@@ -1,6 +1,8 @@
 //! [`Tenure`]: which followers accept this leader's heartbeats, and whether it is stepping down.
 //!
-//! Both are kept outside openraft, whose core waits for the disk and has no call to step down.
+//! openraft's core waits for the disk and has no call to step down, so both are kept outside it. The
+//! heartbeat task fills in the contacts. The leader's `give_way` task reads them and may decide to step down,
+//! and the heartbeat task then carries that out by voting for another member in a later term.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +34,7 @@ pub(crate) struct Contacts {
 /// The state of this member's newest term as the leader.
 #[derive(Default)]
 pub(crate) struct Tenure {
-    /// `None` while this member sends no heartbeats.
+    /// The contact with each follower; `None` while this member sends no heartbeats.
     pub(crate) contacts: watch::Sender<Option<Contacts>>,
     accepted: watch::Sender<Accepted>,
     heartbeat_wanted: Notify,
@@ -44,7 +46,7 @@ pub(crate) struct Tenure {
 pub(crate) struct StepDown {
     /// The term that this member led.
     pub(crate) term: u64,
-    /// The vote that makes it a follower. It is for another member, in a later term.
+    /// The vote that turns this member into a follower. It is for another member, in a later term.
     pub(crate) next: Vote,
 }
 
@@ -84,7 +86,7 @@ impl Tenure {
             .is_some_and(|(sent, _)| *sent >= since)
     }
 
-    /// Whether a response of `peer` has arrived within the last `period`.
+    /// Whether `peer` has accepted a heartbeat within the last `period`.
     pub(crate) fn responds(&self, peer: u64, period: Duration) -> bool {
         let accepted = self.accepted.borrow();
         accepted
@@ -92,8 +94,8 @@ impl Tenure {
             .is_some_and(|(_, arrived)| arrived.elapsed() < period)
     }
 
-    /// Returns the latest time since which a quorum of `voters` has responded to a heartbeat. The leader
-    /// `own` responds `now`.
+    /// Returns the latest time `t` such that a quorum of `voters` has responded to a heartbeat at or after
+    /// `t`. The leader `own` counts as responding `now`. Returns `None` if no quorum has ever responded.
     pub(crate) fn last_quorum_response(
         &self,
         own: u64,
@@ -107,6 +109,7 @@ impl Tenure {
         };
         let mut responses: Vec<_> = voters.map(response_of).collect();
         responses.sort_unstable();
+        // In ascending order, the responses from this position on form a majority.
         responses[responses.len().checked_sub(1)? / 2]
     }
 

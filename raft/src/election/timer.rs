@@ -1,12 +1,13 @@
 //! The election timer: computes when this member campaigns. It performs no I/O and reads no clock.
 //!
-//! A member campaigns one election timeout after the last sign that another leads or campaigns. When the
-//! leader's process dies, its connections are reset immediately, and the wait is shorter. That evidence can
-//! be wrong, so every campaign begins with a pre-vote, which changes no term and cancels no election in
-//! progress.
+//! A member campaigns one election timeout after the last sign that another member leads or campaigns. When
+//! the leader's process dies, its connections are reset immediately, and the wait is shorter. A reset
+//! connection does not prove that the leader is dead, so every campaign begins with a pre-vote, which changes
+//! no term and cancels no election in progress.
 //!
-//! Members take their turns in the order of their priorities and then of their ids, a round trip apart.
-//! Random delays would have to span several round trips to avoid a split vote as reliably.
+//! Members campaign in the order of their priorities and then of their ids, one *step* (a little more than a
+//! round trip) apart. Raft's usual random delays would have to span several round trips to avoid a split vote
+//! as reliably.
 
 use std::time::Duration;
 
@@ -16,15 +17,16 @@ use tokio::time::Instant;
 use super::evidence::Heard;
 use crate::type_config::Vote;
 
-/// Wait after the last message of a leader whose heartbeat connection has ended, in percent of the election
-/// timeout. It exceeds the lease of such a leader, so that the voters' leases have expired.
+/// The wait after the leader's last message if its heartbeat connection has closed, in percent of the
+/// election timeout. It exceeds the time for which the followers refuse to vote in that case, so that the
+/// campaign can succeed.
 const EVIDENCE_PERCENT: u32 = 30;
 
 /// Time between the turns of two members on a link without delay, in percent of the election timeout.
 const STEP_PERCENT: u32 = 4;
 
-/// Further wait of a member that leaves the election to the others, in election timeouts. It allows them two
-/// attempts.
+/// The additional wait of a member that has just failed as the leader, in election timeouts. It gives the
+/// others time for two attempts.
 const DEFERRAL_TIMEOUTS: u32 = 3;
 
 /// Largest random delay, as a share of a step. It separates two members that disagree about their ranks.
@@ -34,13 +36,13 @@ const JITTER_MAX: f64 = 0.25;
 #[derive(Clone, Copy)]
 pub(super) struct Situation {
     /// Whether this member may campaign: it is a voter, is not the leader, and is not saving a vote.
-    pub(super) may_stand: bool,
+    pub(super) may_campaign: bool,
     /// Whether this member is the only voter.
     pub(super) alone: bool,
-    /// Whether this member has just failed as the leader. It may have the longest log, and would then win and
-    /// fail again.
+    /// Whether this member has just failed as the leader, and should let the others go first. It may have the
+    /// longest log, and would then win and fail again.
     pub(super) defers: bool,
-    /// Whether this member's log ends where its cluster has adopted etcd's, so that it has had no leader yet.
+    /// Whether this member has just converted etcd's data directory, and has had no Kelson leader yet.
     pub(super) is_just_adopted: bool,
     pub(super) leader: Option<u64>,
     pub(super) heard: Option<Heard>,
@@ -62,15 +64,17 @@ impl Situation {
 pub(super) struct Timer<R> {
     election_timeout: Duration,
     rng: R,
-    /// The newest of this member's campaigns, its changes of vote and the ends of their fsyncs.
+    /// The time from which the wait counts: when this member last campaigned, changed its vote or finished
+    /// saving a vote.
     sign: Instant,
     vote: Option<Vote>,
-    /// Whether this member has campaigned since there was a leader.
-    has_stood: bool,
+    /// Whether this member has campaigned since it last knew a leader.
+    has_campaigned: bool,
     /// Whether this member holds the first election of a new cluster.
     is_first: bool,
-    /// Until when a member that was just adopted takes its turns without the election timeout; `None` once
-    /// an election has begun. Its peers finish their conversions at about the same time.
+    /// Until this time, a member that has just converted etcd's data campaigns without first waiting for an
+    /// election timeout. There is no leader to wait for, and its peers finish their conversions at about the
+    /// same time. It is `None` once an election has begun.
     hurries_until: Option<Instant>,
     /// The random delay of the next campaign, in steps.
     jitter: f64,
@@ -85,7 +89,7 @@ impl<R: RngExt> Timer<R> {
             rng,
             sign: now,
             vote: None,
-            has_stood: false,
+            has_campaigned: false,
             is_first,
             hurries_until: Some(now + election_timeout),
         }
@@ -97,7 +101,7 @@ impl<R: RngExt> Timer<R> {
         if former != Some(*vote) {
             self.hurries_until
                 .take_if(|_| former.is_some() || vote.is_committed());
-            self.has_stood &= !vote.is_committed();
+            self.has_campaigned &= !vote.is_committed();
             self.is_first = false;
             self.sign = now;
         }
@@ -111,7 +115,7 @@ impl<R: RngExt> Timer<R> {
 
     /// Records the start of a campaign.
     pub(super) fn stood(&mut self, now: Instant) {
-        self.has_stood = true;
+        self.has_campaigned = true;
         self.sign = now;
         self.jitter = self.rng.random_range(0.0..JITTER_MAX);
     }
@@ -119,10 +123,10 @@ impl<R: RngExt> Timer<R> {
     /// Returns the time of the next campaign unless `situation` changes first, or `None` if this member may
     /// not campaign.
     pub(super) fn due(&self, situation: &Situation) -> Option<Instant> {
-        if !situation.may_stand {
+        if !situation.may_campaign {
             return None;
         }
-        if (situation.alone || self.is_first) && !self.has_stood {
+        if (situation.alone || self.is_first) && !self.has_campaigned {
             return Some(self.sign);
         }
         let sign = situation.heard.map_or(self.sign, |heard| heard.at.max(self.sign));
@@ -131,7 +135,8 @@ impl<R: RngExt> Timer<R> {
         } else {
             100
         };
-        // A measurement across a pause or a partition says nothing about the link.
+        // A round trip that was measured across a pause or a partition can be arbitrarily long, so it is
+        // capped.
         let round_trip = situation.round_trip.min(self.election_timeout);
         let step = self.election_timeout * STEP_PERCENT / 100 + round_trip;
         let turn = step.mul_f64(f64::from(situation.rank) + self.jitter);
@@ -158,7 +163,7 @@ mod tests {
 
     fn following(at: Instant, is_lost: bool) -> Situation {
         Situation {
-            may_stand: true,
+            may_campaign: true,
             alone: false,
             defers: false,
             is_just_adopted: false,
@@ -270,7 +275,7 @@ mod tests {
         assert_eq!(alone.due(&situation), Some(start));
         alone.stood(start);
         assert_eq!(tenths(&alone, &situation, start), 10);
-        situation.may_stand = false;
+        situation.may_campaign = false;
         assert_eq!(alone.due(&situation), None);
     }
 }

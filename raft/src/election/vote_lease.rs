@@ -1,8 +1,10 @@
-//! Leader stickiness (Raft thesis 4.2.3): a follower that has recently heard its leader votes for no other
-//! member. A voter gives its candidate the same protection against pre-votes.
+//! Leader stickiness (Raft thesis 4.2.3): a follower that has recently heard from its leader votes for no
+//! other member. This keeps a member with a bad link from deposing a working leader. A voter that has just
+//! voted refuses pre-votes in the same way, to give its candidate time to win.
 //!
-//! openraft's own lease never expires (`node/core.rs`), so it is released whenever the one here has. The
-//! lease only prevents needless elections: no read depends on it.
+//! openraft has such a *lease* too, but it is configured never to expire (`node/core.rs`). This module
+//! releases it when the lease here has expired. The lease only prevents needless elections: no read depends
+//! on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +44,8 @@ impl VoteLease {
         let own = (self.id, self.raft.data_metrics().borrow_watched().last_log);
         self.precedence.pre_vote_received(rival, own, &self.health);
         let response = self.raft.pre_vote(request.clone()).await?;
-        // Grants that were already queued for openraft may have made this member a candidate meanwhile.
+        // Check the lease again. Pre-vote grants that were already queued for openraft may have made this
+        // member a candidate meanwhile.
         Ok(self.refusal_by_lease(&request, true).unwrap_or(response))
     }
 
@@ -73,11 +76,13 @@ impl VoteLease {
         let holds = if own.is_committed() {
             self.evidence.lease_holds(holder, self.election_timeout)
         } else {
-            // The winner's first heartbeat follows the last vote's fsync by a round trip.
+            // An election is in progress. Its winner's first heartbeat arrives one round trip after the last
+            // vote is on disk, so the lease counts from this member's fsync.
             let lease = self.election_timeout * CONNECTED_LEASE_PERCENT / 100;
             is_pre_vote && (save.in_progress || save.saved_at.is_some_and(|at| at.elapsed() < lease))
         };
-        // A leader that transfers its leadership, and a holder that campaigns again, have given up the lease.
+        // The lease does not apply if the leader has asked for this election by a transfer, or if the member
+        // that the lease protects is itself the candidate.
         if holds && request.leadership_transfer_from.is_none() && request.vote.leader_id.voted_for != holder {
             let last = self.raft.data_metrics().borrow_watched().last_log;
             return Some(VoteResponse::new(own, last, false));

@@ -1,11 +1,11 @@
 //! [`Inability`]: the fact that this member cannot serve writes and linearizable reads. It performs no I/O
 //! and reads no clock.
 //!
-//! This state only sends clients to other members. It never starts or prevents an election. The first sign of
-//! progress ends it.
+//! This state is used only to send clients to other members. It never starts or prevents an election. It ends
+//! at the first sign of progress.
 //!
-//! Time is counted in the forwarder's sweeps, so that a pause of this process does not look like the leader's
-//! silence.
+//! Time is counted in *sweeps*, the forwarder's periodic checks of its deadlines, rather than read from a
+//! clock. A pause of this process then counts as one sweep, and does not look like a silent leader.
 
 use std::fmt;
 
@@ -30,8 +30,8 @@ pub enum InabilityCause {
     NoLeader,
     /// The member's stalled disk keeps it from applying committed entries. It still forwards lease renewals.
     StalledDisk,
-    /// The member hears a leader, and the committed entries that it lacks do not arrive. It still forwards
-    /// lease renewals.
+    /// The member receives the leader's heartbeats, but not the committed entries that it is missing. It
+    /// still forwards lease renewals.
     MissingEntries,
     /// A file of the member's data was deleted, moved or replaced, and another member leads. It still
     /// forwards lease renewals.
@@ -52,7 +52,8 @@ impl fmt::Display for InabilityCause {
 /// What a member observes at one sweep.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Signs {
-    /// When a follower last heard from a leader that it can use, or a leader from its quorum.
+    /// When this follower last heard from a leader that it can also reach or, on the leader, when a quorum
+    /// last responded.
     pub(super) contact: Option<Instant>,
     /// Whether the leader reports that it has been without contact with a quorum for an election timeout.
     pub(super) has_leader_lost_quorum: bool,
@@ -79,8 +80,8 @@ pub(super) struct Ability {
 }
 
 impl Ability {
-    /// Creates the count of a member that publishes to `state` once a cause has lasted for `sweeps_max`
-    /// sweeps.
+    /// Creates the counters. An [`Inability`] is published to `state` once its cause has lasted for
+    /// `sweeps_max` sweeps.
     pub(super) fn new(sweeps_max: u32, state: watch::Sender<Option<Inability>>) -> Self {
         Self {
             sweeps_max,
@@ -92,8 +93,8 @@ impl Ability {
         }
     }
 
-    /// Records one sweep. `has_stalled` says whether the member's disk has stalled, and is asked only if
-    /// apply has too.
+    /// Records one sweep. `has_stalled` returns whether the member's disk has stalled; it is called only if
+    /// apply has made no progress either.
     pub(super) fn sweep(&mut self, signs: Signs, has_stalled: impl FnOnce() -> bool, now: Instant) {
         if signs.has_leader_lost_quorum {
             (self.contact, self.sweeps_without_contact) = (signs.contact, self.sweeps_max);
@@ -117,9 +118,11 @@ impl Ability {
         self.sweeps_without_contact >= self.sweeps_max
     }
 
+    /// Updates the count of sweeps without apply, and publishes the resulting state.
     fn judge(&mut self, signs: Signs, has_stalled: impl FnOnce() -> bool, now: Instant) {
-        // Without contact, a member cannot know that it is current. If it turns out to be behind, it has been
-        // so all that time.
+        // Without contact, a member cannot know whether it is up to date. So the time without contact counts
+        // as time without apply, and a member that turns out to be behind stays unable to serve until it
+        // applies an entry.
         let is_current = signs.applied >= signs.committed && !self.lacks_contact();
         if signs.applied > self.applied || is_current {
             (self.applied, self.sweeps_without_apply) = (signs.applied, 0);
@@ -135,7 +138,8 @@ impl Ability {
         } else if has_stalled() {
             Some(InabilityCause::StalledDisk)
         } else {
-            // With entries at hand, the member is in a long apply, which the others go through too.
+            // If the member has committed entries to apply and its disk works, it is busy with a long entry.
+            // The other members are too, so sending clients to them would not help.
             (signs.received <= signs.applied).then_some(InabilityCause::MissingEntries)
         };
         self.state.send_if_modified(|state| {

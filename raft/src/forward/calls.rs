@@ -1,4 +1,7 @@
 //! [`LeaderCalls`]: this member's calls to the leader's `LeaderService` that have no response yet. No I/O.
+//!
+//! These are the requests that only the leader can serve, and that do not go through the log: lease renewals
+//! and time-to-live queries. They are safe to repeat, so they are simply sent again when the leader changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,14 +1,14 @@
-//! [`Losses`]: whether the writes that this follower forwards fail to reach a leader whose heartbeats arrive.
-//! It performs no I/O.
+//! [`Losses`]: detects that the writes that this follower forwards do not reach the leader, although the leader's heartbeats arrive. It performs no I/O.
 //!
-//! A network with a wrong MTU passes the small handshake of a connection and loses the large write that
-//! follows. So each new forwarding connection falls silent. An outage silences a connection too, but it also
-//! stops the heartbeats.
+//! A network with a wrong MTU delivers the small handshake of a connection, and drops the large write that
+//! follows. Each new forwarding connection then goes silent. An ordinary outage silences a connection too,
+//! but it also stops the heartbeats. The follower reports the result to the leader, which steps down if a
+//! quorum of followers has the same problem.
 
 use crate::election::leadership::Leadership;
 
-/// Number of connections in a row that must fall silent. One proves nothing, because a firewall may have
-/// forgotten it.
+/// The number of consecutive connections that must go silent. A single one proves nothing, because a firewall
+/// may have dropped its state for that connection.
 const SILENT_CONNECTIONS_MIN: u32 = 2;
 
 /// The forwarding connections that have fallen silent in a row, in one term.

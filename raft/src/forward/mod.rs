@@ -1,4 +1,5 @@
-//! The client's side of every request: takes this member's commands, reads and calls to the leader.
+//! The forwarder: takes this member's commands, reads and calls to the leader. A client can send any request
+//! to any member, which is then called the request's *origin*.
 //!
 //! One task, [`Forwarder::run`], follows the current leader. If that is this member, it hands requests
 //! directly to [`crate::leader`]. Otherwise it sends them over the standing connection to the leader.
@@ -6,11 +7,34 @@
 //! duplicate commands. It also enforces the request deadlines.
 //!
 //! The requests wait in three queues: commands in [`crate::pending`], linearizable reads in [`reads`], and
-//! lease calls in [`calls`]. [`ability`] decides whether this member can serve them at all. [`receipt`] holds
-//! back the copies of large commands.
+//! lease calls in [`calls`]. [`ability`] decides whether this member can serve them at all. [`receipt`]
+//! avoids resending large commands that are still in transit, and [`losses`] detects a network that drops
+//! them.
+//!
+//! # Example: a put across a leader change
+//!
+//! Member 1 leads in term 1, and a client sends a put to member 3.
+//!
+//! 1. Member 3 gives the command an id (origin 3, its session, sequence number 1), keeps it in its queue, and
+//!    forwards it to member 1.
+//! 2. Member 1 appends the command as entry 1, replicates it to member 2, and crashes.
+//! 3. Member 2 is elected in term 2, and appends the blank entry 2 with which every leader starts.
+//! 4. Member 3 cannot know whether its command survived, so it sends the command again, with the same id.
+//!    Member 2 appends it as entry 3.
+//! 5. Every member applies entry 1 and records the id. On member 3, that delivers the outcome to the waiting
+//!    client. The leader never responds to a forwarded command.
+//! 6. Every member finds the id of entry 3 already recorded, and drops the command.
+//!
+//! If member 1 had crashed before replicating entry 1, the second copy would have been the only one. Either
+//! way the put takes effect exactly once, and the client sees only a delay. If no outcome arrives within the
+//! request timeout, the client gets an error, and the put may or may not have taken effect.
+//!
+//! The test `a_put_across_a_leader_change` in `forward/example_tests.rs` runs this example.
 
 pub(crate) mod ability;
 mod calls;
+#[cfg(test)]
+mod example_tests;
 mod losses;
 mod reads;
 mod receipt;
@@ -58,9 +82,9 @@ use crate::vote_state::VoteState;
 /// Interval between two checks of the request deadlines.
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
 
-/// Time without any outcome after which all pending commands are resent. A leader may have dropped them while
-/// stepping down. They are not resent while this member has entries to receive or to apply, which may hold
-/// them.
+/// Time without any outcome after which all pending commands are resent, because a leader may have dropped
+/// them while stepping down. They are not resent while this member has entries left to receive or to apply,
+/// because those entries may contain them.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum number of commands in one `Forward` frame.
@@ -144,7 +168,7 @@ impl Forwarder {
         let (state, inability) = watch::channel(None);
         let sweeps = parts.election_timeout.div_duration_f64(SWEEP_EVERY).ceil() as u32;
         Self {
-            // A heartbeat may be just late for one sweep.
+            // At least two sweeps, because a heartbeat can arrive just after one sweep.
             ability: Mutex::new(Ability::new(sweeps.max(2), state)),
             inability,
             pending: parts.pending,
@@ -167,7 +191,7 @@ impl Forwarder {
         }
     }
 
-    /// Lets commands be proposed, with `session` in their ids.
+    /// Starts accepting proposals, with `session` in their ids.
     pub(crate) fn begin_session(&self, session: u64) {
         self.pending.lock().begin_session(session);
         self.is_open.send_replace(true);
@@ -191,7 +215,8 @@ impl Forwarder {
                 return Err(ProposeError::NoLeader);
             }
         }
-        // Encoded before the lock is taken, which the consensus thread needs for every outcome.
+        // Encode and compress before taking the lock, because apply needs that lock to deliver each outcome.
+        // The real id is filled in below.
         let mut bytes = BytesMut::new();
         let (id, low) = (CommandId::NONE, 0);
         let plain_bytes = codec::append_proposal(&mut bytes, &Proposal { id, low, command });
@@ -210,7 +235,8 @@ impl Forwarder {
             if !pending.has_capacity(plain_bytes) {
                 return Err(ProposeError::TooManyRequests);
             }
-            // Checked again under the lock, with which a downgrade looks for compressed commands.
+            // Check again under the lock. A downgrade takes the same lock to look for pending compressed
+            // commands, and must not miss one that is queued after its check.
             if let Some(compressed) = compressed
                 && self.store.allows_compression()
             {
@@ -229,7 +255,8 @@ impl Forwarder {
     /// Waits until this member has applied everything that was committed at the time of the call.
     pub(crate) async fn read_index(&self) -> Result<(), ReadIndexError> {
         let wait = {
-            // Checked under the lock, because `stop` can run on another thread.
+            // Check under the lock, because `stop` can run on another thread. A read that is queued after
+            // `stop` has emptied the queue would never get a response.
             let mut reads = self.reads.lock();
             if self.is_stopping() {
                 return Err(ReadIndexError::Stopped);
@@ -271,10 +298,11 @@ impl Forwarder {
         let mut sweep = tokio::time::interval(SWEEP_EVERY);
         sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut followed = Leadership::default();
-        // Every wait below returns at once when the sender is gone, as after a panic of openraft's core.
+        // The channel closes if openraft's core panics. Every wait below would then return at once, and the
+        // loop would spin.
         while watched.leadership.has_changed().is_ok() {
             let leadership = *watched.leadership.borrow_and_update();
-            self.begin_again();
+            self.requeue_unanswered();
             self.report_losses(&watched, false);
             if std::mem::replace(&mut followed, leadership) != leadership && leadership.leader != 0 {
                 let (now, has_stalled) = (Instant::now(), || self.context.health.has_stalled());
@@ -296,12 +324,14 @@ impl Forwarder {
     /// them.
     ///
     /// A command may also have been committed. It keeps its id, so that apply drops the second copy.
-    fn begin_again(&self) {
+    fn requeue_unanswered(&self) {
         self.pending.lock().resend_all();
         self.reads.lock().abandon_rounds();
         self.calls.lock().resend_all();
     }
 
+    /// Waits for a change of the leadership, while reads that are already confirmed complete and deadlines
+    /// are enforced.
     async fn wait_for_leader(&self, watched: &mut Watched, sweep: &mut tokio::time::Interval) {
         loop {
             tokio::select! {
@@ -382,8 +412,9 @@ impl Forwarder {
                     }
                     _ = watched.applied.changed(), if self.reads.lock().waits_for_apply() => self.on_applied(watched),
                     () = self.wake.notified() => {
-                        // Let everything that is ready to be sent share the frame. A lone command saves the
-                        // system call of a yield.
+                        // Yield, so that other ready tasks can add their commands to the same frame. With
+                        // only one pending command the member is not busy, and the yield would only cost a
+                        // system call.
                         if self.pending.lock().len() != 1 {
                             tokio::task::yield_now().await;
                         }
@@ -402,7 +433,8 @@ impl Forwarder {
             }
         };
         forwarding.await.inspect_err(|_| {
-            // The next attempt must wait for another connection.
+            // Close the session, so that the next attempt waits for a new connection instead of failing on
+            // this one again.
             session.close();
             if session.has_ended_silent() {
                 self.losses.lock().connection_fell_silent();
@@ -410,7 +442,7 @@ impl Forwarder {
         })
     }
 
-    /// Resends the commands that make no progress, unless they are large and may still be on their way over
+    /// Resends the commands that make no progress, unless they are large and may still be in transit on
     /// `session`.
     fn resend_if_delivered(
         &self,
@@ -418,7 +450,8 @@ impl Forwarder {
         leadership: Leadership,
         receipt: &mut Receipt,
     ) -> io::Result<()> {
-        // A full queue has not delivered its commands, and would take neither a request nor a copy.
+        // If the connection's send queue is full, the commands have not left this member, and there is no
+        // room for a copy or a receipt request.
         if !session.has_capacity() {
             return Ok(());
         }
@@ -442,7 +475,8 @@ impl Forwarder {
         *self.context.health.delivery.cannot_forward.lock() = are_lost.then_some((leader, term));
     }
 
-    /// This member's vote, if it is that of the leader that it follows.
+    /// Returns this member's vote as a wire message, if it is a committed vote for the leader of
+    /// `leadership`.
     fn vote_for(&self, leadership: Leadership) -> Option<peer::Vote> {
         self.vote_state
             .vote_for(leadership.leader)
@@ -484,6 +518,7 @@ impl Forwarder {
         Ok(())
     }
 
+    /// Handles a frame from the leader on the forwarding connection.
     fn on_frame(
         &self,
         watched: &Watched,
@@ -496,7 +531,8 @@ impl Forwarder {
             Kind::VoteCheck => {
                 let peer::VoteCheck { round } = frame.message()?;
                 let vote = self.vote_for(leadership);
-                // Heartbeats confirm the round too, should the connection be full.
+                // If the send queue is full, the reply is dropped. The next heartbeat then confirms the
+                // round.
                 drop(session.send(Kind::VoteCheckReply, peer::VoteCheckReply { round, vote }));
             }
             Kind::ReadIndexReply => {
@@ -530,10 +566,13 @@ impl Forwarder {
         Ok(())
     }
 
+    /// Passes the leader's response to read round `token` on to the read queue. `index` is `None` if the
+    /// round was not confirmed.
     fn finish_round(&self, watched: &Watched, token: u64, index: Option<Option<LogId>>) {
         let applied = watched.applied.borrow().0;
-        // A later term at an applied index is of another history, over which this member is about to stop.
-        // The reads wait for their deadline.
+        // If the read index is already applied here but has a later term, the leader's log differs from this
+        // member's committed log, as after a restore. Serving the reads would return data that the cluster
+        // does not have. They are left to time out; this member is about to stop.
         let is_foreign = |(read, own): (LogId, LogPosition)| read.index() <= own.index && read > log_id(own);
         if !index.flatten().zip(applied).is_some_and(is_foreign) {
             self.reads
@@ -547,8 +586,8 @@ impl Forwarder {
         self.reads.lock().applied(applied);
     }
 
-    /// Returns when this member last had contact with `leader`, in a way that lets it serve. If it is the
-    /// leader, that is contact with a quorum.
+    /// Returns when this member last had the contact with `leader` that it needs to serve clients. If this
+    /// member is the leader, that is contact with a quorum.
     fn last_contact(&self, watched: &Watched, leader: u64, now: Instant) -> Option<Instant> {
         let context = &self.context;
         if leader == context.id {
@@ -564,7 +603,7 @@ impl Forwarder {
         is_reachable.then_some(heard_at)
     }
 
-    /// Returns what shows whether this member is able to serve.
+    /// Gathers the observations from which [`Ability`] decides whether this member can serve.
     fn signs(&self, watched: &Watched, now: Instant) -> Signs {
         let Leadership { leader, term } = *watched.leadership.borrow();
         let received = self.vote_state.committed().map_or(0, |id| id.index());
@@ -579,15 +618,15 @@ impl Forwarder {
         }
     }
 
-    /// Decides whether this member is unable to serve. A leader that lacks a quorum tells the followers that
-    /// it still reaches.
+    /// Decides whether this member is unable to serve. A leader that has lost its quorum also tells the
+    /// followers that it still reaches, so that they turn their clients away too.
     fn judge_ability(&self, watched: &Watched, now: Instant) {
         let (leadership, health) = (*watched.leadership.borrow(), &self.context.health);
         let signs = self.signs(watched, now);
         let mut ability = self.ability.lock();
         ability.sweep(signs, || health.has_stalled(), now);
-        // The report outlasts a step-down. Its followers would otherwise take the last heartbeat for a
-        // recovery.
+        // The report stays set after a step-down, until there is contact again. The followers would otherwise
+        // mistake its disappearance for a recovery.
         if !ability.lacks_contact() {
             health.set_lost_quorum(None);
         } else if leadership.leader == self.context.id {
@@ -595,7 +634,8 @@ impl Forwarder {
         }
     }
 
-    /// Looks at all deadlines. Returns whether what was sent seems to be lost.
+    /// Fails the requests that are past their deadlines. Returns whether the pending commands seem to be
+    /// lost, and should be resent.
     fn sweep(&self, watched: &Watched) -> bool {
         let now = Instant::now();
         let timeout = self.request_timeout;

@@ -1,12 +1,32 @@
-//! [`ReadQueue`]: the client's side of linearizable reads by ReadIndex (Raft thesis 6.4). No I/O.
+//! [`ReadQueue`]: linearizable reads by ReadIndex (Raft thesis 6.4), on the member that received them. No I/O.
 //!
-//! Every member batches the reads of its own clients into rounds, so that few requests to the leader are in
-//! flight. A read joins only a round that starts after its arrival. Safety depends on no clock.
+//! A linearizable read must see every write that was acknowledged before the read arrived. This member may be
+//! behind, so it asks the leader for its commit index, the *read index*, and waits until it has applied that
+//! far. But the leader may have been replaced without knowing it. So the leader first confirms that a quorum
+//! still holds its vote. Safety depends on no clock.
 //!
-//! A round is confirmed by votes. A follower's request carries the vote that it has after its reads arrived.
-//! If the follower and the leader form a quorum, as in a cluster of three, that is sufficient
-//! ([`crate::vote_state`]). Otherwise, and for the leader's own reads, the leader queries its followers
-//! ([`crate::leader::read_index`]). The reads then wait until this member has applied the read index.
+//! Reads are batched into *rounds*, with one request to the leader per round. A read joins only a round that
+//! starts after the read arrived, because an earlier round's read index could miss a write that was
+//! acknowledged in between.
+//!
+//! # Example: a read on a follower
+//!
+//! Member 1 leads three members in term 7, and has committed entry 40. Member 2 has applied entry 38.
+//!
+//! 1. A read arrives at member 2, which starts a round. Its request carries its vote: term 7, for member 1.
+//! 2. Member 1 holds the same vote. Two of three members were thus still in term 7 after the read arrived, so
+//!    no later leader can have committed anything before then. Member 1 responds with the read index 40.
+//! 3. The read waits until member 2 has applied entry 40, and is then served from member 2's store.
+//!
+//! Now suppose that members 2 and 3 have elected member 3 in term 8, and member 1 has not noticed. No other
+//! member holds member 1's vote any more, so member 1 cannot confirm a round, and never hands out its stale
+//! commit index. The reads of an unconfirmed round join the next round, which goes to the new leader.
+//!
+//! The test `a_read_on_a_follower` in `forward/example_tests.rs` runs this example.
+//!
+//! Step 2 needs no additional message only if the follower and the leader form a quorum
+//! ([`crate::vote_state`]). In a larger cluster, and for its own reads, the leader asks the followers for
+//! their votes ([`crate::leader::read_index`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,18 +39,19 @@ use tokio::time::Instant;
 use crate::error::ReadIndexError;
 use crate::type_config::LogId;
 
-/// Maximum number of this member's rounds in flight. Rounds overlap so that a read waits for little more than
-/// its own.
+/// Maximum number of this member's rounds in flight. Rounds overlap, so a read rarely has to wait for the
+/// previous round before its own can start.
 ///
 /// During saturating puts, overlapping rounds lower the p99 of gets by 26%. That figure includes the gain
 /// from counting a follower's request as its confirmation.
 const ROUNDS_MAX: usize = 4;
 
 /// Age at which a round counts as slow in the metrics. Source: etcd's `readIndexRetryTime`. A slow round is
-/// not retried: its connection loses nothing, and over a long link the retry would be just as slow.
+/// not retried: a connection does not lose messages, and on a high-latency link the retry would be just as
+/// slow.
 const ROUND_SLOW: Duration = Duration::from_millis(500);
 
-/// A client's read that waits for its barrier.
+/// A client's read that is waiting for permission to proceed.
 pub(crate) struct Waiter {
     since: Instant,
     done: oneshot::Sender<Result<(), ReadIndexError>>,
@@ -40,10 +61,14 @@ pub(crate) struct Waiter {
 /// The forwarder drives the queue.
 #[derive(Default)]
 pub(crate) struct ReadQueue {
+    /// The reads that wait for the next round to start.
     next: Vec<Waiter>,
-    /// By token.
+    /// The rounds that wait for the leader's response, by token.
     rounds: BTreeMap<u64, Round>,
+    /// The token of the newest round. Tokens are never reused, so a late response cannot confirm a later
+    /// round.
     token: u64,
+    /// The confirmed reads that wait for apply, by read index.
     applying: BTreeMap<u64, Vec<Waiter>>,
 }
 
@@ -174,7 +199,7 @@ impl ReadQueue {
 
 fn finish(waiters: Vec<Waiter>, result: &Result<(), ReadIndexError>) {
     for waiter in waiters {
-        // The client may have gone.
+        // The send fails if the client has canceled the read.
         let _ = waiter.done.send(result.clone());
     }
 }

@@ -1,21 +1,22 @@
-//! [`Receipt`]: keeps a follower from resending large commands that are still on their way to the leader. It
-//! performs no I/O.
+//! [`Receipt`]: keeps a follower from resending large commands that are still in transit to the leader. It performs no I/O.
 //!
-//! The leader does not acknowledge forwarded commands, and on a narrow link they can wait in the kernel's
-//! buffers for seconds. But it reads a connection in order, so its response to a later read index request
-//! proves that they have arrived. Every release sends that response.
+//! The leader does not acknowledge forwarded commands, and on a slow link they can wait in the kernel's
+//! buffers for seconds. Resending them would only congest the link further. So the follower first asks for a
+//! *receipt*: it sends a read index request behind the commands. The leader reads a connection in order, so
+//! its response proves that the commands have arrived. If they still make no progress after that, the leader
+//! has dropped them, and they are resent. This works with leaders of every release.
 
 use std::ops::Range;
 
-/// The token of the read index request that asks for a receipt. No round of reads has it.
+/// The token of the read index request that asks for a receipt. No round of reads uses it.
 pub(super) const RECEIPT_TOKEN: u64 = u64::MAX;
 
-/// Size of the pending commands up to which they are resent without a receipt, in bytes. Such copies take at
-/// most 130 kbit/s, and a receipt would delay the repair of a real loss by a second.
+/// Pending commands up to this total size, in bytes, are resent without a receipt. Such copies take at most
+/// 130 kbit/s, and waiting for a receipt would delay the recovery from a real loss by a second.
 const CHEAP_COPY_BYTES_MAX: usize = 16 * 1024;
 
-/// What one forwarding connection is known to have delivered. Each number is the first sequence number that
-/// the receipt does not cover.
+/// The state of the receipt on one forwarding connection. The number in a variant is the first sequence
+/// number that the receipt does not cover.
 #[derive(Clone, Copy, Default)]
 pub(super) enum Receipt {
     #[default]
@@ -33,14 +34,15 @@ pub(super) enum Remedy {
 }
 
 impl Receipt {
-    /// Returns the remedy for pending commands of `bytes` in total that make no progress. Those with the
-    /// sequence numbers `sent` were sent.
+    /// Decides what to do about pending commands that make no progress. `sent` has the sequence numbers that
+    /// were sent, and `bytes` is the total size of the pending commands.
     pub(super) fn remedy(&mut self, sent: Range<u64>, bytes: usize) -> Remedy {
         match *self {
             _ if bytes <= CHEAP_COPY_BYTES_MAX => Remedy::Resend,
             Self::Requested(_) => Remedy::Wait,
             Self::Received(end) if sent.start < end => {
-                // The copies need a receipt of their own.
+                // The oldest pending command has arrived, and still has no outcome. The copies that are sent
+                // now will need a receipt of their own.
                 *self = Self::None;
                 Remedy::Resend
             }

@@ -1,8 +1,8 @@
 //! [`Accepted`]: the commands that a leader has taken into its queue, so that it logs a resent one only once.
 //!
-//! An origin resends whatever has no outcome after a broken connection or a wait, and cannot tell a lost
-//! command from one that is queued behind a long apply. Apply would drop the copies, but each would cost an
-//! fsync on every member.
+//! The member that proposed a command (its origin) resends it after a broken connection or a wait without an
+//! outcome. It cannot tell a lost command from one that is queued behind a long apply. Apply would drop the
+//! copies, so this filter is only an optimization: each copy would cost an fsync on every member.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,11 +11,12 @@ use kelson_storage::command::CommandId;
 
 use crate::config::MEMBERS_MAX;
 
-/// Number of ranges that are kept per origin. A gap arises only when a command is resent without its
-/// predecessor.
+/// Maximum number of ranges of sequence numbers that are kept per origin. One range is usually enough,
+/// because commands arrive in order. A gap arises only when a command is resent without its predecessor.
 const RANGES_MAX: usize = 16;
 
-/// Sequence numbers by origin. Forgetting one is always safe, since it only lets a copy through.
+/// The sequence numbers that the leader has queued, by origin. Forgetting one is always safe, because that
+/// only lets a copy through to the log.
 #[derive(Default)]
 pub(super) struct Accepted {
     origins: BTreeMap<u64, Session>,
@@ -24,13 +25,14 @@ pub(super) struct Accepted {
 #[derive(Default)]
 struct Session {
     number: u64,
-    /// Oldest first.
+    /// The queued sequence numbers, as ranges. The range that was started first comes first.
     ranges: Vec<RangeInclusive<u64>>,
 }
 
 impl Accepted {
     /// Records `id`, and returns whether it is new.
     pub(super) fn insert(&mut self, id: CommandId) -> bool {
+        // Entries of removed members are never deleted individually, so start over when the map is full.
         if self.origins.len() >= MEMBERS_MAX && !self.origins.contains_key(&id.origin) {
             self.origins.clear();
         }

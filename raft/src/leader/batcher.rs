@@ -38,11 +38,11 @@ use crate::vote_state::VoteState;
 /// Transactions of 10 puts reach 1.18 times the throughput that they reach with 4.
 const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 
-/// Time without an applied entry after which a window that is full of committed entries grows. Followers
-/// apply on their own, so one long apply on the leader must not stop the writes that they forward.
+/// If the window is full of committed entries and none is applied for this long, the window grows. Followers
+/// apply independently, so one long apply on the leader must not block the writes that they forward.
 const APPLY_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Number of entries to which the window can grow, which takes 32 s.
+/// The largest window, in entries. Growing to it takes 32 s.
 const ENTRIES_UNAPPLIED_MAX: usize = 512;
 
 /// Delay before proposing an entry again that openraft refused although this node leads, as it does during a
@@ -54,8 +54,8 @@ pub(crate) struct Batcher {
     id: u64,
     vote_state: Arc<VoteState>,
     queue: Mutex<VecDeque<Bytes>>,
-    /// The vote with which this member leads, and the ids of the commands that it has queued since then. No
-    /// queued command is lost while that vote stands, so a second copy can be dropped.
+    /// The vote with which this member leads, and the ids of the commands that it has queued under that vote.
+    /// No queued command is lost while the vote is unchanged, so a second copy can be dropped.
     accepted: Mutex<Option<(Vote, Accepted)>>,
     arrived: Notify,
     /// Number of [`Pause`]s that exist. No new batch leaves the queue while it is above 0.
@@ -109,8 +109,8 @@ impl Batcher {
         }
         let is_new = |proposal: &Bytes| match (accepted.as_mut(), kinds(proposal).next()) {
             (Some((_, accepted)), Some((id, _))) => accepted.insert(id),
-            // This member does not lead, or the bytes are no command. Apply recognizes a copy by its id, so
-            // letting one through is safe.
+            // This member does not lead, or the bytes are not a command. Apply recognizes a copy by its id,
+            // so letting one through is safe.
             _ => true,
         };
         self.queue.lock().extend(proposals.into_iter().filter(is_new));
@@ -158,9 +158,10 @@ impl Batcher {
 
     /// Returns the encoded time for the next entry, if the archive needs entries to be dated.
     ///
-    /// Entries must be dated from the command that starts the archive's timeline, which is the cluster's
-    /// history in the archive. That command may be in the log and not yet applied. So a member whose feed of
-    /// changes to the archive is enabled dates its entries as soon as the feature level allows it.
+    /// The archive's timeline (the cluster's history in the archive) needs a time in every entry from the
+    /// command that starts the timeline on. That command may be in the log and not yet applied, so the store
+    /// cannot tell. A member that is configured to archive therefore dates its entries as soon as the feature
+    /// level allows it.
     fn stamp(&self) -> Option<Bytes> {
         let store = &self.store;
         let is_dated = store.has_timeline() || (store.feed().is_enabled() && store.allows_archive());

@@ -1,7 +1,9 @@
-//! [`GiveWay`]: the task that gathers the facts for [`decide`], and carries out the decision.
+//! [`GiveWay`]: the task that gives up the leadership when this member should no longer lead.
 //!
-//! Raft replaces only a leader that falls silent. One whose disk hangs, or that some members cannot reach,
-//! keeps sending heartbeats, and so has to go by itself.
+//! Raft replaces only a leader that goes silent. A leader whose disk hangs, or that some members cannot
+//! reach, keeps sending heartbeats, so it has to give up the leadership by itself. Four times per election
+//! timeout, and whenever the contact with a follower changes, this task gathers the [`Facts`], calls
+//! [`decide`], and carries out the decision. [`super::decision`] has the rules and an example.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -19,11 +21,12 @@ use crate::election::tenure::Contacts;
 use crate::health::ElectionReason::{self, DiskStalled, PartialPartition, Priority};
 use crate::health::{EXCHANGE_EVERY, Report};
 
-/// The commit index of between one and two periods ago.
+/// A delayed copy of the commit index, between one and two periods old. Under load no follower ever has the
+/// newest entry, so a follower counts as caught up if it has reached this index.
 struct PastCommit {
     period: Duration,
     index: u64,
-    /// The index that takes its place a period after this time.
+    /// The next value of `index`, and when it was sampled. It takes effect one period after that time.
     next: (u64, Instant),
 }
 
@@ -43,7 +46,7 @@ impl PastCommit {
     }
 }
 
-/// Publishes this member's health and, while it leads, decides whether it should go on leading.
+/// Publishes this member's health and, while it leads, decides whether it should remain the leader.
 pub(crate) struct GiveWay {
     pub(crate) transfer: Transfer,
 }
@@ -55,16 +58,19 @@ impl GiveWay {
         let mut contacts = self.transfer.tenure.contacts.subscribe();
         let mut ticks = tokio::time::interval(self.transfer.election_timeout / 4);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // A successor must have logged the first. A preferred voter must also have applied the second, which
-        // is older because the voter reports what it has applied only once in each exchange.
+        // Any successor must have the log up to `logged`. A successor by priority must also have applied up
+        // to `applied`. That index is older, because a voter reports its applied index only once per exchange
+        // of reports.
         let mut logged = PastCommit::new(self.transfer.election_timeout);
         let mut applied = PastCommit::new(self.transfer.election_timeout + EXCHANGE_EVERY);
-        // By term, voter and advantage: since when that voter has had that advantage over this leader.
+        // The time since which a voter has been a better leader than this member, keyed by term, voter and
+        // reason. An advantage must last before it counts, so that a brief fluctuation does not move the
+        // leadership.
         let mut advantages = BTreeMap::new();
-        // The stalled peer that the last warning has named.
+        // The stalled peer that the last warning named, so that the warning is not repeated.
         let mut awaited = None;
-        // A transfer runs concurrently with the ticks, because they publish the health and end a transfer
-        // that fails.
+        // A transfer runs concurrently with this loop. The loop must keep publishing the health, and must
+        // step down if the transfer fails.
         let mut transferring: Option<BoxFuture<'_, ()>> = None;
         loop {
             tokio::select! {
@@ -108,8 +114,8 @@ impl GiveWay {
         }
     }
 
-    /// Returns the facts about the term of `led`. `logged` and `applied` are the indexes that a successor
-    /// must have logged and applied.
+    /// Gathers the facts for a decision in the term of `led`. `logged` and `applied` are the indexes that a
+    /// successor must have logged and applied.
     fn facts(&self, own: Report, led: &Contacts, logged: u64, applied: u64) -> Facts {
         let context = &self.transfer.context;
         let mut reports = BTreeMap::from_iter(context.health.responsive_voters());
@@ -148,6 +154,9 @@ impl GiveWay {
         }
     }
 
+    /// Transfers the leadership to `successor`. A transfer for priority is optional, so it first lets the
+    /// successor catch up. Any other transfer begins at once, because some clients are served badly or not at
+    /// all until it happens.
     async fn transfer_to(&self, successor: u64, reason: ElectionReason) {
         let context = &self.transfer.context;
         let (transferee_member_id, transferee) =
@@ -165,6 +174,8 @@ impl GiveWay {
         }
     }
 
+    /// Logs `failure`, and ends this member's leadership in `term` by voting for `successor` in the next
+    /// term.
     fn step_down(&self, term: u64, successor: u64, failure: Failure) {
         let cause = match failure {
             Failure::NoQuorum => {
@@ -186,7 +197,8 @@ impl GiveWay {
         self.transfer.tenure.step_down(term, successor);
     }
 
-    /// Returns the stalled peer that this leader's commits wait for, and logs it unless that is `logged`.
+    /// Returns the stalled peer that this leader's commits are waiting for, if there is one. It logs a
+    /// warning, unless that peer is `logged`, the result of the previous call.
     fn log_stalled_quorum(&self, logged: Option<u64>) -> Option<u64> {
         let context = &self.transfer.context;
         let peer = self

@@ -1,15 +1,16 @@
 //! [`LeaderReads`]: the leader's side of linearizable reads (Raft thesis 6.4).
 //!
+//! A leader may have been replaced without knowing it, so it must confirm its leadership before it hands out
+//! its commit index. [`crate::forward`]'s `reads` module has an example of a whole read.
+//!
 //! Reads are grouped into numbered rounds. A round is confirmed when a quorum has shown this leader's vote in
 //! response to a request that was sent after the round began. Two kinds of request count: a `VoteCheck` on a
 //! follower's forwarding connection, which bypasses the follower's disk, and a heartbeat, which covers a
 //! follower without that connection. Each request carries the number of the newest round at the time it was
 //! sent, so a delayed response confirms only rounds that are older than its own request.
 //!
-//! openraft's ReadIndex is never used, because it waits for the Raft core of two members, and so for their
-//! disks.
-//!
-//! Bypassing openraft's core saves 25% of the CPU time of a single get.
+//! openraft's own ReadIndex is not used, because it waits for the Raft core of two members, and so for their
+//! disks. Bypassing the core also saves 25% of the CPU time of a single get.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +52,8 @@ struct Rounds {
     open: BTreeMap<u64, Round>,
     /// By peer: the newest round that it has responded to, and the vote that it had then.
     votes: BTreeMap<u64, (u64, Vote)>,
-    /// Whether [`LeaderReads::run`] is sleeping until a deadline, which no new round can precede.
+    /// Whether [`LeaderReads::run`] is sleeping until the deadline of an open round. A new round has a later
+    /// deadline, so it need not wake the task.
     has_deadline: bool,
 }
 
@@ -136,7 +138,8 @@ impl LeaderReads {
     /// Records that `peer` had `vote` when it handled a request that was sent after round `number` began.
     pub(crate) fn record_vote(&self, peer: u64, number: u64, vote: Vote) {
         let mut rounds = self.rounds.lock();
-        // Heartbeat responses can lag behind vote checks.
+        // Keep the response with the highest round number. A heartbeat response can arrive after the reply to
+        // a later vote check.
         if rounds.votes.get(&peer).is_none_or(|(known, _)| *known <= number) {
             rounds.votes.insert(peer, (number, vote));
             self.settle(&mut rounds);
@@ -186,7 +189,7 @@ impl LeaderReads {
             drop(commits.borrow_and_update());
             votes.mark_unchanged();
             let deadline = self.expire(Instant::now());
-            // Rounds are open, but this member is not the leader.
+            // Rounds are open, but this member is not the leader, so refuse them.
             if deadline.is_some() && self.vote_state.vote_for(self.id).is_none() {
                 cover!("read_round_refused");
                 tokio::time::sleep(REFUSED_PAUSE).await;

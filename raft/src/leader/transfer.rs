@@ -1,5 +1,9 @@
 //! [`Transfer`]: leadership transfer (Raft thesis 3.10), on request, to a preferred voter, before a graceful
 //! shutdown, and before the leader is removed.
+//!
+//! The leader stops accepting proposals, and asks the target to start an election at once. openraft cannot
+//! cancel a transfer, and writes stall until an election ends it. So a transfer that is not urgent first
+//! waits until the target has the whole log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +25,7 @@ use crate::health::ElectionReason;
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
 
-/// Time for which a handover waits for the leadership transfer. Source: etcd bounds its attempt by its
+/// Time for which [`Transfer::hand_over`] waits for a new leader. Source: etcd bounds its attempt by its
 /// request timeout.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -53,8 +57,8 @@ pub(crate) struct Transfer {
 impl Transfer {
     /// Transfers leadership to `target` on request, and waits until this member sees it as the leader.
     ///
-    /// A transfer cannot be taken back, so it begins only once the target has the whole log. One that is
-    /// down, or far slower than this member, costs a short pause of the writes at most.
+    /// A transfer cannot be canceled, so it begins only once the target has the whole log. A target that is
+    /// down, or far slower than this member, therefore costs only a short pause of the writes.
     pub(crate) async fn to(&self, target: u64) -> Result<(), TransferError> {
         if !self.leads() {
             return Err(TransferError::NotLeader);
@@ -86,8 +90,8 @@ impl Transfer {
         }
     }
 
-    /// Makes one attempt to transfer leadership to the preferred voter `target`, and returns whether it has
-    /// become the leader. Nothing requires this transfer, so it pauses the writes once at most.
+    /// Makes one attempt to transfer leadership to `target`, a voter with a higher priority, and returns
+    /// whether it became the leader. This transfer is optional, so it pauses the writes at most once.
     pub(super) async fn to_preferred(&self, target: u64) -> bool {
         let transferring = async {
             self.catch_up(target).await;
@@ -112,8 +116,8 @@ impl Transfer {
         (has_caught_up && self.leads()).then_some(pause)
     }
 
-    /// Waits until `target` responds and has the log as it is at this call, or until this member no longer
-    /// leads.
+    /// Waits until `target` responds and has all entries that are in the log now, or until this member no
+    /// longer leads.
     async fn catch_up(&self, target: u64) {
         let data = self.raft.data_metrics();
         let wanted = data.borrow_watched().last_log;
@@ -217,11 +221,11 @@ impl Transfer {
         );
     }
 
-    /// Waits until `target` has gone away, and returns the voter that takes its place. Returns `None` as soon
-    /// as the connected voters are too few to elect anyone.
+    /// Waits until `target` is no longer connected, and returns the voter to transfer to instead. Returns
+    /// `None` as soon as too few voters are connected to elect anyone.
     ///
-    /// When a whole site or cluster is shut down, the leader chooses its neighbor just before that neighbor
-    /// stops too.
+    /// This matters when a whole site or cluster is shut down: the leader may choose a successor just before
+    /// that member stops too.
     async fn replacement_of(&self, target: u64) -> Option<u64> {
         let session_to = |id: u64| self.context.links.to(id).heartbeat.session();
         loop {
@@ -254,9 +258,9 @@ impl Transfer {
         server.borrow_watched().membership_config.voter_ids().collect()
     }
 
-    /// Returns the voter to hand over to. It must respond, because in an idle cluster a dead member has the
-    /// whole log. Among those that have nearly the whole log, the highest priority wins, and then the longest
-    /// log.
+    /// Returns the best voter to transfer the leadership to. A voter that responds comes first, because in an
+    /// idle cluster even a dead member has the whole log. Among those that have nearly the whole log, the
+    /// highest priority wins, and then the longest log.
     fn transferee(&self) -> Option<u64> {
         let (voters, health) = (self.voters(), &self.context.health);
         let (own, reports) = (health.report(), health.responsive_voters());

@@ -1,4 +1,8 @@
 //! [`LogCache`]: the newest log entries and the log's bounds, in memory. No I/O.
+//!
+//! Replication and apply read an entry shortly after it is appended, often before it is on disk. The cache
+//! serves those reads. An entry stays at least until it is durable, and after that as long as the cache's
+//! budget allows.
 
 use std::collections::VecDeque;
 
@@ -19,8 +23,9 @@ pub(super) struct LogCache {
     pub(super) cache_bytes_max: usize,
     /// Index up to which entries are durable in the WAL. Only those may be evicted.
     pub(super) flushed: Option<u64>,
-    /// Number of truncations. The log thread lags, and may advance `flushed` only once it has made as many,
-    /// because the same index may hold another entry by then.
+    /// The number of truncations so far. The log thread carries them out later, and may advance `flushed`
+    /// only once it has done as many, because an index that it has just synced may hold another entry by
+    /// then.
     pub(super) truncations: u64,
     pub(super) last: Option<LogId>,
     pub(super) purged: Option<LogId>,
@@ -56,9 +61,9 @@ impl LogCache {
         Some(entries)
     }
 
-    /// Returns the index below which the WAL may be read. Later entries are in the cache or do not exist:
-    /// until the log thread has made a truncation, the WAL still returns the truncated entries in place of
-    /// their successors.
+    /// Returns the index below which the WAL may be read. Later entries are in the cache or do not exist.
+    /// They must not be read from the WAL, which still returns truncated entries until the log thread has
+    /// carried out the truncation.
     pub(super) fn end_in_file(&self) -> u64 {
         match self.entries.front() {
             Some(first) => first.index(),

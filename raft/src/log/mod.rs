@@ -96,8 +96,8 @@ struct Queue {
 #[derive(Default)]
 struct Waiting {
     work: VecDeque<Work>,
-    /// The newest committed position, if it is not in the file. It only shortens recovery, so it does not
-    /// wake the thread and shares the next write.
+    /// The newest committed position, if it is not yet in the WAL. Saving it only shortens recovery, so it
+    /// does not wake the thread, and is included in the next write.
     committed: Option<LogPosition>,
 }
 
@@ -284,8 +284,9 @@ impl LogStorage {
 
     /// Wakes the log thread for small appends after the replication tasks have run, until the node stops.
     ///
-    /// If it is woken immediately, the log thread takes the core from the task that is about to send the
-    /// entry, although a commit waits longer for a follower's fsync than for the leader's.
+    /// A commit needs a follower's fsync, which takes longer than the leader's by a round trip, so sending
+    /// the entry is more urgent. If the log thread were woken immediately, it could take the core from the
+    /// task that is about to send.
     pub(crate) async fn wake_behind_followers(self) {
         loop {
             self.shared.queue.soon.notified().await;
@@ -319,7 +320,8 @@ impl LogStorage {
     /// installed. Recovery can then distinguish that database from one whose log was lost.
     pub(crate) async fn announce(&self, upto: LogPosition) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
-        // An older position would be written after the announcement, and override it.
+        // Drop the queued commit position. It is older, and would be written after the announcement and
+        // override it.
         self.shared.queue.waiting.lock().committed = None;
         self.shared.queue.push(Work::Committed(upto, done));
         wait.await.map_err(|_| stopped())
@@ -357,7 +359,8 @@ impl LogStorage {
             .collect()
     }
 
-    /// Like [`Self::read`], but reads the WAL on the blocking pool, because it is not in the page cache.
+    /// Like [`Self::read`], but reads the WAL on the blocking pool. The WAL is written without the page
+    /// cache, so reading it usually waits for the disk.
     async fn read_off_runtime(&self, from: u64, to: u64, bytes: usize) -> io::Result<Vec<Entry>> {
         let cuts = {
             let cache = self.shared.cache.lock();
@@ -454,9 +457,9 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let work = Work::Vote(encode_vote(vote), done);
         let durable = self.shared.cache.lock().vote;
         if durable.is_some_and(|durable| durable.leader_id == vote.leader_id) {
-            // openraft saves a vote again once it has won. Raft needs only the term and the candidate, so
-            // this record shares the fsync of the leader's first entry, which saves two fsyncs in a row at
-            // every election.
+            // openraft saves a vote again once the candidate has won. Raft needs only the term and the
+            // candidate, which are durable already. So this record does not wait, and shares the fsync of the
+            // leader's first entry. That saves two consecutive fsyncs at every election.
             self.shared.queue.waiting.lock().work.push_back(work);
         } else {
             // The caller waits for the fsync. A member that lost its vote in a crash could vote twice in one
@@ -557,9 +560,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 /// Returns the saved commit position if it applies to this log.
 ///
 /// A position whose entry is neither in the log nor purged announces a snapshot ([`LogStorage::announce`])
-/// that was never installed, for example because renaming the received database failed (simulation seed
-/// 833819). It proves nothing about this log, which may hold a former leader's entries that the snapshot
-/// would have replaced.
+/// that was never installed, for example because renaming the received database failed. It proves nothing
+/// about this log, which may hold a former leader's entries that the snapshot would have replaced.
 ///
 /// # Errors
 /// [`Fault::Damaged`] or [`Fault::Io`] if the entry cannot be read.

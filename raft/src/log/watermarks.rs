@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 /// release builds too. Each method records a mark *before* its effect is visible to the next stage, which
 /// may run on another thread.
 ///
-/// The order does not hold between the values on disk, so nothing that is read at startup is asserted:
+/// The order does not hold between the values on disk, so nothing that is read at startup is asserted. There
+/// are three reasons:
 ///
 /// * The commit index is saved lazily, so after a crash the database can be ahead of it.
 /// * The database can be ahead of the end of the log too, because a quorum can commit an entry before this

@@ -85,8 +85,8 @@ pub use crate::error::{LeaderCallError as AskLeaderError, ProposeError, ReadInde
 pub struct NodeStatus {
     /// This member's id.
     pub id: u64,
-    /// The leader's id, or 0 if none is known. A follower knows a leader for two election timeouts after its
-    /// last message, and a leader steps down as long after a quorum's last response.
+    /// The leader's id, or 0 if none is known. A follower reports a leader until two election timeouts after
+    /// its last message. A leader steps down two election timeouts after a quorum's last response.
     pub leader: u64,
     /// The newest term that this node has saved.
     pub term: u64,
@@ -94,7 +94,8 @@ pub struct NodeStatus {
     pub committed: u64,
     /// Index of the newest applied entry.
     pub applied: u64,
-    /// Whether this member is a learner. One that was added as a voter and is still catching up is not.
+    /// Whether this member is a learner. It is `false` for a member that was added as a voter and is still
+    /// catching up.
     pub is_learner: bool,
     /// Number of leader changes seen since the process started.
     pub leader_changes: u64,
@@ -219,9 +220,9 @@ impl Node {
         self.inner.forwarder.propose(command, reads, stopwatch)
     }
 
-    /// Drops `guard` once all of this member's pending proposals have an outcome or have failed. A proposal
-    /// goes on when its caller is cancelled, and with this the caller's admission lasts as long. The guard's
-    /// `Drop` must not call the node.
+    /// Drops `guard` once all proposals that are pending now have an outcome or have failed. A proposal
+    /// continues when its caller is canceled, so the caller uses this to keep its share of a write limit
+    /// until the proposal really ends. The guard's `Drop` must not call the node.
     pub fn hold_while_pending(&self, guard: impl Send + 'static) {
         self.inner.pending.lock().hold(Box::new(guard));
     }
@@ -259,7 +260,7 @@ impl Node {
         let Some(revision) = self.reader().compacted() else {
             return true;
         };
-        // It repeats only if a snapshot has replaced the database meanwhile.
+        // The loop repeats only if a snapshot has replaced the database meanwhile.
         while !self.reader().compaction_finished(revision) {
             if self.inner.storage.finish_compaction(revision).await.is_none() {
                 return false;
@@ -321,8 +322,8 @@ impl Node {
         contacts.borrow().contains_key(&peer)
     }
 
-    /// Returns why the last connection to `peer` has ended or failed. It is kept after a later one has
-    /// succeeded.
+    /// Returns why the last connection to `peer` closed or failed. The reason is kept even after a later
+    /// connection has succeeded.
     pub fn dial_error(&self, peer: u64) -> Option<String> {
         self.inner.changes.local.context.directory.failure(peer)
     }
@@ -351,8 +352,8 @@ impl Node {
         self.inner.health.of(member)
     }
 
-    /// Returns a peer whose WAL has stalled, if no write can commit without such a peer. The leader stays
-    /// meanwhile, and serves reads and lease renewals.
+    /// Returns a peer whose WAL has stalled, if no write can commit without such a peer. The leader does not
+    /// step down in that case, and keeps serving reads and lease renewals.
     pub fn stalled_quorum_member(&self) -> Option<u64> {
         self.inner.health.stalled_quorum_member()
     }
@@ -485,13 +486,13 @@ impl Node {
         self.inner.changes.change(change).await
     }
 
-    /// Resolves once this member has the role that it was added for: immediately for a founding member, and
-    /// for a joiner when its log has reached its addition as a learner, or its promotion. It should publish
-    /// its name only then, because the checks of membership changes take a voter with a name for one that
-    /// votes.
+    /// Resolves once this member has the role that it was added for. For an initial member of the cluster
+    /// that is immediate. A member that joined later waits until its log has its addition as a learner, or
+    /// its promotion to a voter. The member should publish its name only then, because the checks of
+    /// membership changes assume that a voter with a name really votes.
     ///
-    /// On a member that has stopped over a difference in state, it also waits until a quorum has confirmed
-    /// that state.
+    /// If the member stopped earlier because its state differed from its peers', this also waits until a
+    /// quorum has confirmed its state.
     pub async fn joined(&self) {
         self.inner.changes.local.context.quarantine.lifted().await;
         let mut server = self.inner.raft.server_metrics();
@@ -521,7 +522,7 @@ impl Node {
         self.inner.changes.local.context.amnesia.is_admitted()
     }
 
-    /// Returns the name and the URLs of each other member as one text, and why it is not connected if so.
+    /// Returns, for each other member, a text with its name and URLs and, if it is not connected, the reason.
     pub fn reachability(&self) -> Vec<(String, Option<String>)> {
         self.inner.changes.local.context.directory.reachability()
     }
@@ -554,7 +555,7 @@ impl Node {
     }
 
     /// Tells the peers that this node is about to stop, so that they do not choose it as their leader. It
-    /// cannot be taken back.
+    /// cannot be undone.
     pub fn announce_stop(&self) {
         // Mutant: a member that is stopping keeps its priority.
         if !kelson_storage::mutant!("prefer-stopping") {
@@ -612,7 +613,8 @@ impl Node {
     /// Writes a final checkpoint and stops all tasks and threads, without a leadership transfer.
     pub async fn halt(&self) {
         self.inner.forwarder.stop();
-        // First our own tasks: one of them takes the end of the core for a fault.
+        // Stop this crate's tasks first, because one of them would report the end of openraft's core as a
+        // fault.
         self.inner.tasks.abort_all();
         if self.inner.raft.shutdown().await.is_err() {
             tracing::warn!("the raft core had panicked");

@@ -1,5 +1,9 @@
 //! Log purging (log compaction in the Raft paper): decides how many of the entries that a durable checkpoint
-//! covers are discarded. It also evicts those that every follower has from the log's cache.
+//! covers are discarded. It also evicts the entries that every follower has from the log's cache.
+//!
+//! A short log saves disk space, but a follower that needs a purged entry must be sent a whole snapshot. So
+//! the log is purged by entry count and by size, more is kept while a follower needs it, and a shortage of
+//! disk space overrides both. Nothing beyond the newest durable checkpoint is ever purged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,11 +28,12 @@ const FILES_FOR_FOLLOWERS: u64 = 4;
 /// snapshot is much cheaper to send.
 const DATABASES_FOR_FOLLOWERS: u64 = 2;
 
-/// Size of the database from which only the byte limits purge the log. The entries that are kept by count
-/// cover a few seconds of a large cluster, so each restart of a member would cost it a snapshot of gigabytes.
+/// From this database size on, the log is purged only by size. The entries that are kept by count cover only
+/// a few seconds of a busy cluster, so each restart of a member would cost a snapshot of gigabytes.
 const LARGE_DATABASE_BYTES: u64 = 512 * 1024 * 1024;
 
-/// Time after which a purge that waits for its checkpoint is left to the next one.
+/// Time to wait for openraft to register a checkpoint as its snapshot. After that, the purge is left to the
+/// next checkpoint.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Time without a checkpoint after which a member is idle. It then purges without waiting for
@@ -83,8 +88,8 @@ impl Retention {
         database_bytes >= LARGE_DATABASE_BYTES && self.files_max > 0
     }
 
-    /// Returns the newest entry that the byte limits purge. `needed_after` is what the slowest follower has,
-    /// and `idle_bytes` the lower limit of an idle member.
+    /// Returns the newest index that the size limits allow to be purged. `needed_after` is the last index
+    /// that the slowest follower has, and `idle_bytes` is the lower size limit of an idle member.
     fn beyond_bytes(
         &self,
         log: &LogStorage,
@@ -104,8 +109,8 @@ impl Retention {
     }
 }
 
-/// Returns the index up to which each member has the log, or 0 if that is unknown. It is empty unless this
-/// one leads.
+/// Returns the index up to which each member has the log, or 0 if that is unknown. The result is empty unless
+/// this member leads.
 pub(super) fn matched_indexes(raft: &Raft) -> BTreeMap<u64, u64> {
     let data = raft.data_metrics();
     let data = data.borrow_watched();
@@ -158,8 +163,8 @@ pub(super) async fn purge_log(
                 Err(_) => true,
             },
             () = space.log_is_too_large.notified() => {
-                // What the last checkpoint covers is purged meanwhile, because the next one needs space
-                // itself.
+                // Request a checkpoint, but do not wait for it. The checkpoint needs disk space itself, so
+                // first purge what the previous one covers.
                 if store.applied() > *durable.borrow() {
                     storage.request_checkpoint();
                 }
@@ -178,8 +183,8 @@ pub(super) async fn purge_log(
         let retained_bytes = space.decision.borrow().log.retained_bytes;
         let by_space = log.newest_beyond_bytes(retained_bytes);
         let is_oversized = by_space.is_some() || retention.exceeds_limit_for_followers(&log, database_bytes);
-        // openraft postpones a purge for as long as an open stream needs its entries, so that stream has to
-        // end.
+        // openraft postpones a purge for as long as an open replication stream needs its entries. If the log
+        // is too large, tell those streams to end.
         if let Some(upto) = purged
             && is_oversized
         {
@@ -204,14 +209,14 @@ pub(super) async fn purge_log(
             let lag_bytes = log.bytes_after(index);
             Some(Replicated { index, lag_bytes })
         };
-        // A follower that has lost more ground than the size of a snapshot is better served by another
-        // snapshot.
+        // The log is kept for a follower that has just received a snapshot. But if that follower falls
+        // further behind by more than the size of a snapshot, sending another snapshot is cheaper.
         let setback_bytes_max = database_bytes.max(retention.segment_bytes);
         let spared = usual
             .max(by_space)
             .map(|usual| receivers.limit(usual, setback_bytes_max, replicated));
-        // The limits of the flags yield to snapshot receivers. Those of the file descriptors and of the disk
-        // do not.
+        // The configured limits are exceeded for the sake of such a follower. The limits on file descriptors
+        // and disk space are not.
         let most = retention.segments_max.saturating_mul(retention.segment_bytes);
         let by_bytes = beyond_bytes(slowest)
             .min(spared.max(log.newest_beyond_bytes(most)))
@@ -228,6 +233,10 @@ pub(super) async fn purge_log(
         // it. `by_count` is derived from the checkpoint, so only `by_bytes` needs the bound.
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
         let upto = upto.filter(|index| Some(*index) > purged);
+        debug_assert!(
+            upto <= Some(at.index),
+            "purging {upto:?}, beyond the checkpoint at {at}"
+        );
         if let Some(upto) = upto {
             receivers.purging(upto);
         } else if !is_due {

@@ -1,9 +1,12 @@
 //! [`SessionStart`]: chooses the session number in the ids of this process's commands.
 //!
-//! The incarnation in the WAL grows with every start, but a copy of the data directory repeats the numbers of
-//! the runs after it, which the cluster's log may hold. Apply would take their outcomes for those of new
-//! commands, and drop the new ones as duplicates. So no command is proposed until this member has applied
-//! everything that was committed before, and has chosen a number above all that it has used there.
+//! A command's id must never repeat, or apply would drop a new command as a duplicate, or deliver an old
+//! command's outcome to its caller. The session is normally the incarnation number, which the WAL increments
+//! at every start. But a member that is restored from a copy of its data directory repeats the numbers of the
+//! runs after that copy, and the cluster's log may hold commands with those numbers.
+//!
+//! So no command is proposed until this member has applied everything that was committed before it started,
+//! and has chosen a number above all of its sessions in the applied state.
 
 use std::sync::Arc;
 

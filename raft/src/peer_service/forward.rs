@@ -1,4 +1,8 @@
-//! The leader's end of a forwarding connection: commands, read index requests, calls and vote checks.
+//! The leader's end of a forwarding connection, over which a follower sends its clients' requests.
+//!
+//! The follower sends commands, read index requests and calls to the leader's service. In the other
+//! direction, the leader sends *vote checks*, which ask the follower for its vote in order to confirm a round
+//! of linearizable reads.
 
 use std::io;
 use std::time::Duration;
@@ -16,11 +20,11 @@ use crate::network::frame::Kind;
 use crate::network::inbound::Inbound;
 use crate::type_config::{LogId, voters_of};
 
-/// Holds back the vote checks of a connection on which nothing arrives.
+/// Stops sending vote checks on a connection from which nothing is received.
 ///
-/// The dialer takes every frame as proof that its own bytes arrive, and a vote check is the only frame that
-/// it has not asked for. A steady flow of them would keep it from replacing a connection that is stalled
-/// towards the leader. Heartbeats confirm the rounds meanwhile.
+/// The follower treats every frame from the leader as proof that its own bytes get through. A vote check is
+/// the only frame that is not a response. A steady flow of them would keep the follower from replacing a
+/// connection that is stalled towards the leader. Heartbeats confirm the read rounds meanwhile.
 #[derive(Default)]
 struct VoteChecks {
     /// When the oldest check without a response was sent, and how many bytes had arrived by then.
@@ -30,8 +34,8 @@ struct VoteChecks {
 }
 
 impl VoteChecks {
-    /// Returns whether a new round gets a check. It gets none if `received_bytes` has stood still for
-    /// `timeout` since an earlier check.
+    /// Returns whether to send a vote check for a new round. It returns `false` if `received_bytes` has not
+    /// grown for `timeout` since an earlier check.
     fn admit(&mut self, received_bytes: u64, timeout: Duration) -> bool {
         let now = Instant::now();
         self.oldest.take_if(|(_, bytes)| *bytes < received_bytes);
@@ -74,7 +78,8 @@ impl PeerService {
                 }
                 frame = inbound.next() => {
                     let Some(frame) = frame? else { return Ok(()) };
-                    // A skipped round need not wait for the next heartbeat.
+                    // The connection works again. Send the check that was skipped, so that its round need not
+                    // wait for the next heartbeat.
                     if std::mem::take(&mut checks.has_skipped) {
                         rounds.mark_changed();
                     }
@@ -83,6 +88,8 @@ impl PeerService {
                         Kind::ReadIndex => {
                             let message: peer::ReadIndexRequest = frame.message()?;
                             let vote = message.vote.as_ref().map(|vote| vote_of(Some(vote))).transpose()?;
+                            // If this follower and the leader are a quorum, the vote in the request confirms
+                            // the read at once. Otherwise the other followers must be asked.
                             match vote.and_then(|vote| self.reads.index_by_vote(peer, vote)) {
                                 Some(index) => {
                                     inbound.writer.put(Kind::ReadIndexReply, &self.barrier_reply(peer, message.token, Some(Some(index))));
@@ -111,8 +118,9 @@ impl PeerService {
         }
     }
 
-    /// Returns what the reads of a round of `peer` must wait for; `index` is `None` if this member is not
-    /// known to lead.
+    /// Builds the reply to read round `token` of `peer`. `index` is the read index, or `None` if this
+    /// member's leadership was not confirmed. It also notes that `peer` waits for that index, so that the
+    /// commit notification is not delayed.
     fn barrier_reply(&self, peer: u64, token: u64, index: Option<Option<LogId>>) -> peer::ReadIndexReply {
         self.waiting_peers.reads_at(peer, index.flatten());
         peer::ReadIndexReply {

@@ -40,11 +40,13 @@ enum Request {
     Transfer,
 }
 
+/// The response to a [`Request`].
 enum Reply {
-    /// With the index of the newest committed entry before the append.
+    /// The result of an append, and the index of the newest committed entry that precedes its entries.
     Append(AppendResult<TypeConfig>, Option<u64>),
     Vote(VoteResponse<TypeConfig>),
     Transfer,
+    /// A quiet append, which gets no response.
     None,
 }
 
@@ -52,9 +54,10 @@ impl PeerService {
     /// Serves an append connection until it ends.
     ///
     /// Requests go to openraft as they arrive, and get their responses in that order. Unless the disk is
-    /// short of space, none waits for its predecessors. Appends also carry the commit index, and committed
-    /// entries can be applied while the disk stalls. openraft's own pipeline holds at most 64, which a busy
-    /// leader sends in a few milliseconds.
+    /// short of space, a request does not wait for its predecessors to be synced. Appends also carry the
+    /// commit index, so this lets the member apply committed entries while its own disk stalls. openraft's
+    /// own pipeline is not used because it holds at most 64 requests, which a busy leader sends in a few
+    /// milliseconds.
     pub(super) async fn serve_appends(&self, mut inbound: Inbound) -> io::Result<()> {
         let order = Mutex::new(());
         let mut replies = pin!(FuturesOrdered::new().then(|reply| self.paced(reply)));
@@ -63,7 +66,7 @@ impl PeerService {
             tokio::select! {
                 biased;
                 Some(reply) = replies.next() => {
-                    // One sync answers many appends: their replies share a write.
+                    // One fsync completes many appends, so send all replies that are ready in one write.
                     let mut next = Some(reply);
                     while let Some(reply) = next {
                         self.put_reply(&mut inbound.writer, reply?);
@@ -73,9 +76,10 @@ impl PeerService {
                 }
                 frame = inbound.next(), if has_capacity => {
                     let Some(frame) = frame? else { return Ok(()) };
-                    // openraft has it once this has been polled, which must happen in order: a future that
-                    // gives way to others would let the next one pass.
-                    let responding = unconstrained(self.respond(self.take(frame)?, &order));
+                    // The first poll of this future hands the request to openraft, and that must happen in
+                    // the order of arrival. `unconstrained` keeps tokio from making the future yield before
+                    // then, which would let the next request overtake it.
+                    let responding = unconstrained(self.respond(self.decode_request(frame)?, &order));
                     replies.as_mut().get_pin_mut().push_back(responding);
                 }
             }
@@ -86,8 +90,8 @@ impl PeerService {
     /// that append.
     ///
     /// The leader keeps a bounded number of bytes in flight. So it sends old entries only as fast as the
-    /// learner applies them, and it promotes no learner that has a backlog. A voter is not held back for
-    /// that, because a commit may need its acknowledgement.
+    /// learner applies them, and does not promote a learner that has a backlog. A voter's acknowledgement is
+    /// never held back like this, because a commit may depend on it.
     async fn paced(&self, reply: io::Result<Reply>) -> io::Result<Reply> {
         if let Ok(Reply::Append(Ok(_), committed)) = reply {
             let applied = &self.changes.local.applied;
@@ -105,7 +109,8 @@ impl PeerService {
         reply
     }
 
-    fn take(&self, frame: Frame) -> io::Result<Request> {
+    /// Decodes and validates a frame, before openraft sees it.
+    fn decode_request(&self, frame: Frame) -> io::Result<Request> {
         let (id, own_vote) = (self.context.id, || self.vote_lease.vote_state.newest().vote);
         Ok(match frame.kind {
             Kind::Append => {
@@ -139,8 +144,9 @@ impl PeerService {
         Ok(self.vote_lease.vote_state.admits(&request.vote))
     }
 
-    /// Hands a transfer to [`Self::relay_transfers`] if this member is its target. The other voters need do
-    /// nothing, because the target's vote request waives their leases.
+    /// Hands a transfer to [`Self::relay_transfers`] if this member is its target. The other voters need not
+    /// do anything: the target's vote request names the transfer, so they grant it although they have just
+    /// heard from the leader.
     fn take_transfer(&self, message: &TransferRequest) -> io::Result<()> {
         let from = vote_of(message.from.as_ref())?;
         if message.to == self.context.id {
@@ -155,8 +161,9 @@ impl PeerService {
         Ok(())
     }
 
-    /// Passes the newest transfer to openraft, until the node stops. openraft waits until the leader's log is
-    /// durable here, or the vote changes. The appends that bring that log must get their responses meanwhile.
+    /// Passes the newest transfer to openraft, until the node stops. This is a separate task because
+    /// openraft's call waits until the leader's whole log is durable here, or the vote changes. The
+    /// connection must keep responding to the appends that deliver that log.
     pub(crate) async fn relay_transfers(&self) {
         let mut transfers = self.transfer.subscribe();
         loop {

@@ -1,4 +1,13 @@
-//! Outbound appends, pipelined over the standing connection. Responses arrive in request order.
+//! Outbound appends: sends the leader's entries to one follower.
+//!
+//! openraft opens a *stream* of append requests, and reads a stream of responses. The requests are pipelined:
+//! each is sent without waiting for the previous response. Responses carry no id, and are matched to requests
+//! by their order. The connection outlives a stream, so a new stream must first collect the responses that
+//! the previous one left behind.
+//!
+//! An append without entries only announces a new commit index (a *commit notification*). It is usually sent
+//! as *quiet*, which tells the follower not to respond. It may also be delayed briefly, because the next
+//! append would carry the same information.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,15 +36,16 @@ use crate::network::session::{Response, Session, ended};
 use crate::type_config::{LogId, TypeConfig, Vote};
 use crate::vote_state::VoteState;
 
-/// Time without a response after which a stream ends, because openraft purges no entry that an open stream
-/// may need. The connection stays, and the next stream waits for the same responses.
+/// Time without a response after which a stream ends. It must end eventually, because openraft does not purge
+/// entries that an open stream may need. The connection stays open, and the next stream waits for the same
+/// responses.
 const STREAM_STALL_MAX: Duration = Duration::from_secs(10);
 
 type Replies<'s> = BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>;
 
 impl PeerClient {
-    /// Sends or answers the first request of `input`, and returns the stream that sends the others and yields
-    /// the responses.
+    /// Starts a stream with the first request of `input`. Returns the stream of responses, which sends the
+    /// remaining requests as it is polled.
     pub(super) async fn open_pipeline<'s, S>(&'s mut self, mut input: S) -> io::Result<Replies<'s>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -49,13 +59,14 @@ impl PeerClient {
             return Ok(acknowledge_all(futures::stream::iter([first]).chain(input)));
         }
         let session = session?;
-        if let Some(matching) = self.settle(&session, &first).await? {
+        if let Some(matching) = self.drain_responses(&session, &first).await? {
             let result = Ok(Some(matching));
             return Ok(Box::pin(futures::stream::iter([Ok(result)])));
         }
         let mut message = append_message(&self.network.vote_state, &first);
-        // A commit notification names only what the peer has acknowledged. The stream must go on after it,
-        // because openraft begins each new one with another.
+        // A commit notification refers only to entries that the peer has acknowledged, so its response is
+        // known without asking. The stream must continue after it, because openraft would begin each new
+        // stream with another notification.
         message.quiet = first.entries.is_empty();
         let known = message.quiet.then_some(Ok(Ok(first.prev_log_id)));
         if message.quiet {
@@ -85,9 +96,10 @@ impl PeerClient {
     /// Waits for the responses that an earlier stream has left, and for capacity in the session's queue.
     /// `first` opens the new stream.
     ///
-    /// Returns early with the newest entry of `first` that those responses cover. On a slow link the others
-    /// take minutes, and a follower that does not seem to advance loses the log that it needs.
-    async fn settle(
+    /// If those responses cover entries of `first`, it returns early with the newest such entry. On a slow
+    /// link the remaining responses can take minutes. The follower would seem to make no progress, and the
+    /// leader could purge entries that it still needs.
+    async fn drain_responses(
         &mut self,
         session: &Session,
         first: &AppendEntriesRequest<TypeConfig>,
@@ -105,9 +117,10 @@ impl PeerClient {
             if self.in_flight.is_empty() {
                 break;
             }
-            self.spare_log(first.prev_log_id)?;
+            self.check_not_blocking_purge(first.prev_log_id)?;
             match self.response().await {
-                // A conflict among these proves no loss, because a snapshot can have overtaken it.
+                // A conflict among these old responses does not prove that the peer lost entries, because a
+                // snapshot may have been installed since. So only successes are recorded.
                 Ok(frame) => {
                     if let Ok(Some(matching)) = append_result(frame, Exchange::of(&first.vote, self.target))?
                     {
@@ -116,7 +129,7 @@ impl PeerClient {
                             .accepted(self.target, &first.vote, matching);
                     }
                 }
-                // It was sent on a connection that has ended.
+                // The append was sent on a connection that has closed, so its response will never come.
                 Err(error) if error.kind() == ended().kind() => {}
                 Err(error) => return Err(error),
             }
@@ -127,9 +140,9 @@ impl PeerClient {
         Ok(None)
     }
 
-    /// Fails if a stream that continues behind `position` holds back an overdue purge. That ends the stream,
-    /// and the peer then gets a snapshot.
-    fn spare_log(&self, position: Option<LogId>) -> io::Result<()> {
+    /// Returns an error if the peer, which has the log up to `position`, is holding back a purge that cannot
+    /// wait any longer. The error ends the stream, which lets openraft purge; the peer then gets a snapshot.
+    fn check_not_blocking_purge(&self, position: Option<LogId>) -> io::Result<()> {
         if position.map_or(0, |id| id.index()) < self.network.overdue_purge.load(Ordering::Relaxed) {
             return Err(io::Error::other(
                 "the peer is too far behind to keep the log for it",
@@ -242,7 +255,7 @@ struct Pipeline<'s, S> {
     reply_deadline: Instant,
     /// A commit notification that waits until `delay` ends. The next append supersedes it.
     notification: Option<peer::AppendRequest>,
-    /// The time after the newest append in which notifications may wait.
+    /// A timer for the period after the newest append, during which a commit notification may be delayed.
     ///
     /// It starts with the append and not with the notification. Under steady load each timer then replaces an
     /// earlier one, whereas a timer that is earlier than all others costs tokio two system calls.
@@ -270,7 +283,7 @@ where
                     self.waiting_peer.responded(&frame.body);
                     let result = self.client.record(&self.vote, frame)?;
                     if let Ok(matching) = result {
-                        self.client.spare_log(matching)?;
+                        self.client.check_not_blocking_purge(matching)?;
                     }
                     return Ok(Some(result));
                 }
@@ -299,6 +312,7 @@ where
                     let Some(message) = self.notification.take() else { continue };
                     message
                 }
+                // A linearizable read on the follower is waiting for this commit, so send it now.
                 () = self.waiting_peer.read_waits(), if self.notification.is_some() => {
                     let Some(message) = self.notification.take() else { continue };
                     message
@@ -307,7 +321,8 @@ where
             // A commit notification to a peer that has acknowledged all entries needs no response.
             message.quiet = message.entries.is_empty() && !waiting;
             if message.quiet && self.client.network.pending.lock().len() > 0 {
-                // This commit completes requests of this member's own clients, which go first.
+                // This commit completes requests of this member's own clients. Let their responses go out
+                // first.
                 tokio::task::yield_now().await;
             }
             self.waiting_peer.sends_commit(message.commit.map(|id| id.index));

@@ -2,9 +2,9 @@
 //!
 //! This file applies committed entries in memory, and delivers their outcomes, lease changes and [`hashes`].
 //! An entry that can take long, or that needs the disk, is applied on the blocking pool, so that heartbeats
-//! and reads go on. [`storage_thread`] writes the applied state to the database in the background, and
-//! [`backpressure`] slows apply to its pace. [`snapshot`] presents its durable checkpoints to openraft as
-//! snapshots, and installs those from the leader.
+//! and reads continue. [`storage_thread`] writes the applied state to the database in the background, and
+//! [`backpressure`] slows apply down if those writes fall behind. [`snapshot`] presents the durable
+//! checkpoints to openraft as snapshots, and installs those from the leader.
 
 mod backpressure;
 pub(crate) mod hashes;
@@ -99,7 +99,7 @@ pub(crate) struct Feeds {
 
 /// Applies committed entries to the store. openraft owns it and calls one method at a time.
 pub(crate) struct StateMachine {
-    /// None only while another thread installs a snapshot or applies a long entry.
+    /// The store. It is `None` only while another thread installs a snapshot or applies a long entry.
     store: Option<Store>,
     feeds: Arc<Feeds>,
     log: LogStorage,
@@ -118,8 +118,8 @@ pub(crate) struct StateMachine {
     announced: (u64, u64),
 }
 
-/// The memberships that were in force at positions a checkpoint may have, oldest first. Clones share the
-/// list, so that a snapshot builder sees those that are applied while it waits for its checkpoint.
+/// The memberships that a checkpoint may still refer to, oldest first. Clones share the list, so that a
+/// snapshot builder sees the memberships that are applied while it waits for its checkpoint.
 #[derive(Clone, Default)]
 struct Memberships {
     known: Arc<Mutex<Vec<StoredMembership>>>,
@@ -130,7 +130,8 @@ impl Memberships {
         self.known.lock().push(membership);
     }
 
-    /// The membership of a checkpoint at `at`. Older ones are forgotten: checkpoints only move on.
+    /// Returns the membership that was in force at `at`, the position of a checkpoint. Older ones are
+    /// dropped, because later checkpoints have later positions.
     fn at(&self, at: Option<LogPosition>) -> StoredMembership {
         let at = at.map(log_id);
         let mut known = self.known.lock();
@@ -149,7 +150,7 @@ impl Memberships {
     }
 }
 
-/// Hands outcomes and lease changes on as apply produces them.
+/// Passes outcomes and lease changes on to their consumers as apply produces them.
 struct Sink<'a> {
     feeds: &'a Feeds,
     tally: Tally<'a>,
@@ -166,8 +167,9 @@ struct Commands {
 }
 
 impl Commands {
-    /// Applies the entry. With `prefetches`, it waits for the disk before it takes the state lock, which
-    /// every read needs.
+    /// Applies the entry. If `prefetches` is set, it first loads the values that the commands need into the
+    /// page cache. Apply would otherwise wait for the disk while it holds the state lock, and block every
+    /// read.
     fn apply(
         self,
         store: &mut Store,
@@ -324,6 +326,8 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Applies an entry of commands on this thread if that is known to be quick, and on the blocking pool
+    /// otherwise.
     async fn apply_commands(&mut self, commands: Commands) -> Result<(), Blocked> {
         let store = self.store.as_mut().expect("no other method is in progress");
         let is_cached = |decoded| {
@@ -340,7 +344,8 @@ impl StateMachine {
                 .apply(store, &self.feeds, &self.metrics, false)
                 .map_err(Blocked::Fault);
         }
-        // Reads that wait for the preceding entries need not wait for this one.
+        // Publish the preceding entries now, so that the reads that wait for them do not also wait for this
+        // slow one.
         self.publish();
         let mut store = self.store.take().expect("no other method is in progress");
         let (feeds, metrics) = (self.feeds.clone(), self.metrics.clone());
@@ -357,6 +362,10 @@ impl StateMachine {
         let store = self.store();
         let (applied, reader) = (store.applied(), store.reader());
         let now @ (revision, _) = (reader.revision(), reader.auth_version());
+        debug_assert!(
+            self.feeds.applied.borrow().0 <= applied,
+            "the applied position decreased"
+        );
         self.feeds.applied.send_replace((applied, revision));
         if std::mem::replace(&mut self.announced, now) != now {
             self.feeds.revisions.send_replace(revision);
@@ -364,8 +373,8 @@ impl StateMachine {
         self.storage.wake();
     }
 
-    /// Records that the database does not hold yet cannot leave memory: near the budget apply slows down, and
-    /// past it apply waits.
+    /// Applies backpressure. Records that are not yet in the database cannot be evicted from memory, so apply
+    /// slows down as they approach their limit, and waits while they exceed it.
     async fn wait_for_the_database(&mut self) -> Result<(), io::Error> {
         let unwritten = self.store().reader().unwritten_bytes();
         match self.backpressure.pause(unwritten) {
@@ -464,7 +473,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
         }
         self.publish();
-        // Few entries at a time can be much, too.
+        // The loop applies backpressure only every few entries. A series of short calls with large entries
+        // would never reach that check.
         self.wait_for_the_database().await
     }
 

@@ -1,16 +1,42 @@
 //! [`decide`]: whether a leader stays, transfers the leadership or steps down. It performs no I/O, reads no
 //! clock and keeps no state.
 //!
+//! Each member sends the others a health [`Report`] once a second. A *connected quorum* is a quorum of voters
+//! whose disks work and that are all connected to each other. A member's *reach* is the number of members of
+//! connected quorums that it could serve as the leader. A *witness* is a voter without clients, which only
+//! breaks ties.
+//!
 //! The first of these rules that applies decides:
 //!
 //! 1. A leader whose messages reach no quorum steps down.
-//! 2. A leader that belongs to no connected quorum, because of its disk or its links, transfers to a voter
-//!    that does.
-//! 3. Any other leader transfers to a voter with more links, a much faster disk or a higher priority, in that
-//!    order of importance.
+//! 2. A leader that belongs to no connected quorum, because of its disk or its links, transfers the
+//!    leadership to a voter that does.
+//! 3. Any other leader transfers the leadership to a voter with a greater reach, a much faster disk or a
+//!    higher priority, in that order of importance.
 //!
-//! A move for priority has a [`backoff`]. A move for a link or a disk has none, because some clients are not
-//! served until it happens.
+//! A *transfer* asks one voter to start an election at once. A *step-down* only makes the leader a follower,
+//! and leaves the election to the timers of the others. It is the last resort, for when a transfer cannot
+//! work.
+//!
+//! # Example: member 1 leads three members
+//!
+//! The election timeout is 1 s.
+//!
+//! | situation | decision | why |
+//! |---|---|---|
+//! | Member 3 is down. | stay | Members 1 and 2 are a quorum. |
+//! | Members 2 and 3 are both silent. | step down | The leader can commit nothing, and its clients should try elsewhere. |
+//! | The leader's WAL has hung for 2 s, and member 2 is caught up. | transfer to 2 | Heartbeats do not touch the disk, so the followers would never start an election. |
+//! | The same, but both followers are far behind. | step down | The leader may be unable to read the entries that a successor needs. |
+//! | The same, but the followers' fsyncs take 0.6 s too. | stay | Another leader would not be clearly faster. |
+//! | Member 2 has had a higher priority for 5 s. | stay | The advantage must last for 10 s. |
+//! | Member 2 has had a higher priority for 10 s. | transfer to 2 | |
+//! | A transfer to member 2 began 3 s ago, and no election followed. | step down | openraft accepts no more writes once a transfer has begun. |
+//!
+//! The test `the_example_of_the_module_documentation` in `tests.rs` runs this table.
+//!
+//! A transfer for priority waits longer after each recent leader change ([`backoff`]). A transfer because of
+//! a link or a disk has no such back-off, because some clients are not served until it happens.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -24,27 +50,29 @@ use crate::health::{DiskPart, EXCHANGE_EVERY, Report, SLOW_FSYNC, Stall, link_ti
 
 /// Factor by which a successor's disk must be faster. It keeps the leader in place when all disks are slow.
 const FASTER_FACTOR: u32 = 4;
-/// Time for which a leader's fsyncs must have been slow.
+/// Time for which a leader's fsyncs must have been slow before its disk counts as slow.
 const SLOW_FOR: Duration = Duration::from_secs(3);
-/// Stall of the database after which a successor need not be faster, only not stalled.
+/// If the leader's database has stalled for this long, any successor without a stall will do, even one whose
+/// disk is not faster.
 const DATABASE_STALL_MAX: Duration = Duration::from_secs(30);
-/// Number of fsyncs in a row that a checkpoint takes at least. A member that has not begun one yet reports no
-/// delay.
+/// The minimum number of consecutive fsyncs in a checkpoint. It is used to estimate a peer's checkpoint time
+/// from its WAL's fsyncs, because a member that has not begun a checkpoint reports no database delay.
 const CHECKPOINT_FSYNCS: u64 = 3;
-/// Time for which a voter with a higher priority must qualify, without any back-off.
+/// Time for which a voter with a higher priority must qualify before it gets the leadership. The back-off is
+/// added to this.
 const PRIORITY_WAIT: Duration = Duration::from_secs(10);
-/// Longest back-off of a move for priority.
+/// The longest back-off of a transfer for priority.
 const PRIORITY_BACKOFF_MAX: Duration = Duration::from_secs(290);
 /// Time after which a transfer has failed, in election timeouts.
 const TRANSFER_TIMEOUTS: f32 = 2.25;
 
-/// What a leader knows at one moment of its term.
+/// What a leader knows when it decides.
 #[derive(Default)]
 pub(super) struct Facts {
     pub(super) own: Report,
     /// All other voters.
     pub(super) voters: Vec<Voter>,
-    /// Whether the leader is no voter itself. It then leads only until its removal is committed.
+    /// Whether the leader itself is no longer a voter. It then leads only until its removal is committed.
     pub(super) is_removed: bool,
     pub(super) election_timeout: Duration,
     /// The target and the age of the transfer that has begun in this term.
@@ -60,7 +88,7 @@ pub(super) struct Facts {
 pub(super) struct Voter {
     pub(super) id: u64,
     pub(super) contact: Contact,
-    /// `None` if it does not respond to the leader's own reports.
+    /// The voter's health report; `None` if it does not respond to the leader's reports.
     pub(super) report: Option<Report>,
     /// Whether it reports that its forwarded writes do not reach the leader in this term.
     pub(super) cannot_forward: bool,
@@ -68,11 +96,13 @@ pub(super) struct Voter {
     pub(super) has_caught_up: bool,
     /// Whether it has applied nearly all committed entries.
     pub(super) has_applied: bool,
-    /// For how long it has had its present [`Facts::advantage_of`] without a break.
+    /// For how long it has had its current advantage over the leader ([`Facts::advantage_of`]) without
+    /// interruption.
     pub(super) better_for: Duration,
 }
 
-/// What a leader does. A move names the successor; after a step-down that voter only gets the leader's vote.
+/// What a leader does. Both changes name a successor. After a step-down, that voter only gets the former
+/// leader's vote, and must still win the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Stay,
@@ -83,19 +113,20 @@ pub(super) enum Decision {
 /// Why a leader steps down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// No quorum accepts its heartbeats. It must not keep the followers that it still reaches from voting
-    /// (Raft thesis 6.2).
+    /// No quorum accepts the leader's heartbeats. If it kept sending them, the followers that it still
+    /// reaches would refuse to vote for another member (Raft thesis 6.2).
     NoQuorum,
-    /// Heartbeats pass between it and a quorum, and writes do not.
+    /// A quorum accepts the leader's heartbeats, but entries or forwarded writes do not get through, as with
+    /// a wrong MTU.
     WritesLost,
-    /// Its WAL has stalled, so it may be unable to read the entries that its successor lacks.
+    /// The leader's WAL has stalled, so it may be unable to read the entries that a successor is missing.
     WalStalled,
-    /// No election has followed its transfer. openraft never resumes after a transfer has begun, and never
-    /// lets a leader campaign.
+    /// No election followed the leader's transfer. openraft never resumes writes after a transfer has begun,
+    /// and never lets a leader campaign, so only a step-down ends that state.
     TransferFailed,
 }
 
-/// Returns what the leader that knows `facts` does now.
+/// Applies the rules of this module to `facts`.
 pub(super) fn decide(facts: &Facts) -> Decision {
     let best_connected = facts.voters.iter().max_by_key(|voter| voter.contact);
     if let Some((successor, failure)) = best_connected.zip(facts.network_failure()) {
@@ -106,6 +137,7 @@ pub(super) fn decide(facts: &Facts) -> Decision {
             Decision::StepDown(target, Failure::TransferFailed)
         }
         (None, Some((voter, reason))) if voter.better_for >= facts.wait(voter, reason) => {
+            // A voter that is not caught up is a candidate only if the leader's WAL has stalled.
             if voter.has_caught_up {
                 Decision::Transfer(voter.id, reason)
             } else {
@@ -125,6 +157,7 @@ impl Facts {
         2 * members > self.voters.len() + usize::from(!self.is_removed)
     }
 
+    /// Returns why the network keeps this leader from committing, if it does (rule 1).
     fn network_failure(&self) -> Option<Failure> {
         let leader = usize::from(!self.is_removed);
         let responding = self.count(|voter| voter.contact != Contact::Silent);
@@ -133,9 +166,11 @@ impl Facts {
             return Some(Failure::NoQuorum);
         }
         let can_commit = self.is_quorum(self.count(|voter| voter.contact == Contact::Working) + leader);
-        // If fewer followers cannot forward, the fault may be their own.
+        // The leader is blamed only if a quorum of followers cannot forward to it. If fewer have that
+        // problem, the fault may be on their side.
         let misses_writes = self.is_quorum(self.count(|voter| voter.cannot_forward));
-        // Unless the others can elect a leader by themselves, a step-down would only stop the reads too.
+        // Step down only if the followers can elect a leader without this member. Otherwise writes would
+        // still fail, and reads would stop too.
         ((!can_commit || misses_writes) && self.is_quorum(responding)).then_some(Failure::WritesLost)
     }
 
@@ -145,7 +180,8 @@ impl Facts {
             let (reason, report) = (self.advantage_of(voter)?, voter.report.as_ref()?);
             let priority = match reason {
                 Priority => report.priority(),
-                // The leader's own disk may be the reason to give way, so it sets no standard here.
+                // Compare with an empty report rather than the leader's. The leader's disk may be the very
+                // reason for the transfer, so it is no standard for a successor's.
                 _ => priority_if_fit(&Report::default(), report),
             };
             let is_due = voter.better_for >= self.wait(voter, reason);
@@ -158,8 +194,9 @@ impl Facts {
         ranked.max_by_key(|(rank, _)| *rank).map(|(_, best)| best)
     }
 
-    /// Returns why `voter` would serve better than the leader. The reasons are ranked. A lower one does not
-    /// count if `voter` is worse in a higher one, so no move gives the new leader a reason to move back.
+    /// Returns why `voter` would be a better leader, or `None` if it would not. The reasons are ranked. A
+    /// less important one does not count if `voter` is worse in a more important one, so the new leader never
+    /// has a reason to transfer the leadership back.
     pub(super) fn advantage_of(&self, voter: &Voter) -> Option<ElectionReason> {
         let (own, peer) = (&self.own, voter.report.as_ref()?);
         let can_lead = voter.contact != Contact::Silent && peer.is_in_quorum && !peer.is_in_doubt;
@@ -179,8 +216,9 @@ impl Facts {
         }
     }
 
-    /// Returns the reach by which members are compared. A link to a witness serves no client, so it counts
-    /// only if the leader lacks a connected quorum, or if some voter's release cannot leave it out.
+    /// Returns the reach by which members are compared. A link to a witness serves no client, so it is
+    /// normally left out. It counts if the leader has no connected quorum, or if some voter runs a release
+    /// that reports only the total.
     fn reach(&self, report: &Report) -> u32 {
         let mut reports = self.voters.iter().flat_map(|voter| &voter.report);
         match report.client_reach {
@@ -189,6 +227,7 @@ impl Facts {
         }
     }
 
+    /// Whether the leader's disk is slow, and `peer` belongs to a quorum of voters with much faster disks.
     fn has_faster_disk(&self, peer: &Report) -> bool {
         let fsync = Duration::from_micros(self.own.fsync.unwrap_or(0));
         let is_faster = |peer: &Report| peer.is_healthy && is_far_below(peer.wal_delay, fsync);
@@ -198,12 +237,15 @@ impl Facts {
         is_slow(&self.own) && is_faster(peer) && self.is_quorum(faster)
     }
 
+    /// Whether `peer` has a higher priority than the leader, and would not be a worse leader in any other
+    /// way.
     fn is_preferred(&self, peer: &Report) -> bool {
         // An election takes several fsyncs in a row. On slower disks it would stop writes for seconds, or
         // time out.
         let fsync = Duration::from_micros(peer.wal_delay.max(peer.fsync.unwrap_or(0)));
         peer.priority() > self.own.priority()
-            // A leader without a link to the witness lets it fall behind, which prolongs the next failover.
+            // Witnesses count here. A leader without a link to the witness would let the witness fall behind,
+            // which prolongs the next failover.
             && peer.reach >= self.own.reach
             && fsync < self.election_timeout / 2
             && !peer.cannot_send_entries
@@ -213,10 +255,12 @@ impl Facts {
 
     /// Returns for how long `voter` must have the advantage `reason` before it gets the leadership.
     fn wait(&self, voter: &Voter, reason: ElectionReason) -> Duration {
-        // Links come and go one at a time, up to an exchange apart, when a member starts or stops.
+        // When a member starts or stops, its peers report the changed links at different times, up to one
+        // exchange of reports apart. Wait until all reports agree.
         let settled = EXCHANGE_EVERY + self.election_timeout.max(EXCHANGE_EVERY);
         match reason {
-            // A stall has lasted already, and needs only a fresh report from the successor.
+            // A stall is reported only after it has lasted, so just wait for a fresh report from the
+            // successor.
             DiskStalled => self.election_timeout / 2,
             // Mutant: priority undoes an operator's choice immediately.
             Priority if self.is_chosen && !mutant!("priority-undoes-move") => Duration::MAX,
@@ -226,9 +270,9 @@ impl Facts {
         }
     }
 
-    /// Returns how much later than the leader `voter` notices that a link is down, because it has longer
-    /// timers. Until then it still counts a member that has fallen silent for all, and only seems to have
-    /// more links.
+    /// Returns how much later than the leader `voter` notices that a link is down, if it has longer timeouts.
+    /// Until then it still counts a member that is down for everyone, and only appears to have a greater
+    /// reach.
     fn later_notice_of(&self, voter: &Voter) -> Duration {
         let reported = voter.report.as_ref().and_then(|report| report.election_timeout);
         let theirs = reported.map_or(self.election_timeout, Duration::from_micros);
@@ -236,9 +280,9 @@ impl Facts {
     }
 }
 
-/// Returns the further wait of a move for priority: 2, 8, 26 or 80 s, and so on, after 1, 2, 3 or 4 recent
-/// `changes` of the leader. The leadership thus soon stops returning to a preferred member that crashes
-/// whenever it leads, or whose link comes and goes.
+/// Returns the additional wait before a transfer for priority: 2, 8, 26 or 80 s, and so on, after 1, 2, 3 or
+/// 4 recent `changes` of the leader. The leadership thus soon stops returning to a preferred member that
+/// crashes whenever it leads, or whose link is flapping.
 fn backoff(changes: u32) -> Duration {
     // Mutant: a member that crashes whenever it leads gets the leadership back each time.
     let changes = if mutant!("prefer-crashing") { 0 } else { changes };
@@ -271,20 +315,20 @@ fn is_far_below(delay_micros: u64, own: Duration) -> bool {
 /// Whether the disk of `peer` is good enough for its priority to count: it is not slow, or not much slower
 /// than that of the leader.
 ///
-/// This reads the median, because the other figures of a report forget a slow disk once the member has been
-/// idle for a while.
+/// This uses the median fsync time. The other figures in a report decay while the member is idle, so they
+/// would hide a slow disk.
 fn has_fit_disk(own: &Report, peer: &Report) -> bool {
     let Some(fsync) = peer.fsync else {
         return false;
     };
-    // Two equal disks differ by chance, so the comparison allows half as much again.
+    // Two equal disks differ by chance, so the peer's may be up to 50% slower.
     let is_like_own = own.fsync.is_some_and(|own| fsync <= own.saturating_add(own / 2));
     // Mutant: a member with a slow disk gets the leadership back.
     Duration::from_micros(fsync) < SLOW_FSYNC || is_like_own || mutant!("prefer-slow-disk")
 }
 
-/// Returns the priority by which `peer` ranks as a successor. A slow disk cancels a preference, but not a
-/// witness's reluctance.
+/// Returns the priority by which `peer` ranks as a successor. A slow disk lowers a high priority to the
+/// default. A priority below the default, such as a witness's, stays as it is.
 pub(super) fn priority_if_fit(own: &Report, peer: &Report) -> LeaderPriority {
     if has_fit_disk(own, peer) {
         peer.priority()

@@ -88,6 +88,24 @@ fn check(table: &[(&str, Decision)]) {
 }
 
 #[test]
+fn the_example_of_the_module_documentation() {
+    check(&[
+        ("ok, ok, down", Stay),
+        ("ok, down, down", StepDown(3, NoQuorum)),
+        ("wal-stall=2000, ok, lags", Transfer(2, DiskStalled)),
+        ("wal-stall=2000, lags, lags", StepDown(3, WalStalled)),
+        ("wal-stall=2000, slow=600, slow=600", Stay),
+        ("ok, priority=1 for=5000, ok", Stay),
+        ("ok, priority=1 for=10000, ok", Transfer(2, Priority)),
+    ]);
+    let unanswered = Facts {
+        transfer: Some((2, 3 * SECOND)),
+        ..facts("ok, ok, ok")
+    };
+    assert_eq!(decide(&unanswered), StepDown(2, TransferFailed));
+}
+
+#[test]
 fn a_leader_steps_down_if_its_messages_reach_no_quorum() {
     check(&[
         ("ok", Stay),

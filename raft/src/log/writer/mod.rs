@@ -1,7 +1,11 @@
 //! [`Writer`]: the log thread, which owns the WAL.
 //!
-//! It implements group commit: it takes the queued work up to a limit, writes it with one fsync, and then
-//! reports completion.
+//! It implements group commit: it takes all queued work up to a limit, writes it with one fsync, and then
+//! reports completion. Work that arrives during an fsync forms the next group, so batches grow with the load
+//! without any timer.
+//!
+//! The commit position is also saved in the WAL, but lazily. Raft does not need it to be durable, because a
+//! restarted member learns it from the leader.
 
 use std::io;
 use std::sync::Arc;
@@ -28,14 +32,14 @@ use crate::type_config::TypeConfig;
 /// fsync.
 const GROUP_ITEMS_MAX: usize = 4096;
 
-/// Idle time after which the commit position is written on its own. Until then it waits to share another
-/// write.
+/// Idle time after which the commit position is written on its own. Until then it waits to be included in
+/// another write.
 const COMMIT_SAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// Duration of an fsync above which a warning is logged. Source: etcd's `warnSyncDuration`.
 const SLOW_FSYNC_WARNING: Duration = Duration::from_secs(1);
 
-/// Interval at which a thread that has paused over a missing file checks whether it may resume.
+/// Interval at which the thread checks whether it may resume, while it is paused because a file is missing.
 const PAUSE_CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// Interval at which an idle thread checks whether the next spare segment has been allocated.
@@ -50,13 +54,14 @@ pub(super) struct Writer {
     items: Vec<Work>,
     /// A committed position to write along with `items`.
     committed: Option<LogPosition>,
-    /// Since when there has been nothing to write.
+    /// The time since which there has been nothing to write.
     quiet_since: Option<Instant>,
     outcome: GroupOutcome,
-    /// Whether the last step left the queue alone, because a file of the member is missing.
+    /// Whether the last step did no work, because a file in the data directory is missing.
     is_paused: bool,
-    /// The failure of a WAL whose directory is gone. It stops the member only if the files return, since a
-    /// restart needs them.
+    /// The error of a write that failed because the WAL's directory was deleted or moved. The member may hold
+    /// the last copy of the data in memory, so the error stops it only once the files are back and a restart
+    /// can work.
     postponed: Option<Fault>,
 }
 
@@ -82,9 +87,9 @@ impl Writer {
         let mut waiting = self.shared.queue.waiting.lock();
         let count = waiting.work.len().min(GROUP_ITEMS_MAX);
         self.items.extend(waiting.work.drain(..count));
-        // The commit position only shares the write of other work. It also waits until the queue is empty,
-        // because it may name an entry that is still queued. Recovery ignores a position whose entry is
-        // missing.
+        // The commit position is written only together with other work, to save a write. It also waits until
+        // the queue is empty, because it may name an entry that is still queued, and recovery ignores a
+        // position whose entry is missing.
         if count > 0 && waiting.work.is_empty() {
             self.committed = waiting.committed.take();
         }
@@ -118,7 +123,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Runs one step, unless a file is missing: the next start would not find what is written then.
+    /// Runs one step, unless a file is missing. Entries written to a deleted file would be acknowledged, and
+    /// then be lost at the next restart.
     fn next_unless_paused(&mut self) -> Result<Next, Fault> {
         let lacks_segment = |shared: &Shared| shared.missing_file().is_some();
         self.is_paused = self.shared.queue.disk.missing_file().is_some()
@@ -133,7 +139,8 @@ impl Writer {
             });
         }
         match self.postponed.take().map_or_else(|| self.next(), Err) {
-            // A change of segment can meet the deletion before the periodic check does.
+            // Starting a new segment can run into the deleted directory before the periodic check for missing
+            // files notices it.
             Err(error) if is_not_found(&error) && lacks_segment(&self.shared) => {
                 self.postponed = Some(error);
                 Ok(Next::Again)
@@ -142,22 +149,24 @@ impl Writer {
         }
     }
 
+    /// Writes the next group of work or, if there is none, does one step of idle maintenance.
     fn next(&mut self) -> Result<Next, Fault> {
         self.wal
             .limit_files(self.shared.file_bytes_max.load(Ordering::Relaxed))?;
         self.take();
         if self.items.is_empty() {
-            // By the clock: it can be woken for what it had taken already.
+            // Measure the idle time with the clock. The thread can be woken early, by the notification for
+            // work that it has already taken.
             let quiet = self.quiet_since.get_or_insert_with(Instant::now).elapsed();
             if quiet < COMMIT_SAVE_DELAY {
                 return Ok(Next::Wait(Some(COMMIT_SAVE_DELAY - quiet)));
             }
             self.write_committed_alone()?;
-            // Idle: put spare segments in order, a bounded step at a time, so that no append ever waits for
+            // While idle, prepare spare segments, a bounded step at a time, so that no append has to wait for
             // one.
             let more = self.wal.tidy()?;
-            // Nothing wakes this thread when a spare is allocated, or when a reader releases a segment of an
-            // earlier key.
+            // Poll, because nothing wakes this thread when a spare segment has been allocated, or when a
+            // reader releases a segment that has an old encryption key.
             let retry = match self.wal.is_allocating() {
                 true => Some(ALLOCATION_CHECK_EVERY),
                 false => self.shared.reader.stale_until().map(|_| COMMIT_SAVE_DELAY),
@@ -186,7 +195,9 @@ impl Worker for Writer {
                 .file_bytes
                 .store(self.wal.file_bytes(), Ordering::Relaxed);
             next.unwrap_or_else(|error| {
-                // The file may hold anything now. Nothing written before this moment is reported as stored.
+                // After a failed write or fsync the file's content is unknown, and a retry could succeed
+                // although the kernel has dropped the data. So nothing pending is acknowledged, and the
+                // member stops.
                 self.outcome.fail(&error);
                 self.fault.raise(error);
                 Next::End
@@ -206,8 +217,9 @@ impl Worker for Writer {
     }
 }
 
-/// Writes what is buffered, and measures it. A sync's time includes that of the write, which waits for the
-/// device: etcd does that in its sync, so that is where alerts look for a slow disk.
+/// Writes the buffered records, with an fsync if `sync`, and updates the metrics. The fsync metric includes
+/// the time of the write, which also waits for the device. In etcd that wait falls into the fsync, so
+/// existing alerts look for a slow disk there.
 fn flush(wal: &mut Wal, sync: bool, shared: &Shared, metrics: &Metrics) -> Result<(), Fault> {
     let bytes = wal.buffered_bytes() as u64;
     metrics.wal_bytes.add(bytes);
@@ -233,15 +245,19 @@ fn flush(wal: &mut Wal, sync: bool, shared: &Shared, metrics: &Metrics) -> Resul
 struct GroupOutcome {
     /// The callback of the newest append. openraft takes it as the completion of all earlier appends too.
     appended: Option<IOFlushed<TypeConfig>>,
+    /// The callers that wait for a vote, an incarnation number, a commit position or a purge to be durable.
     waiting: Vec<oneshot::Sender<()>>,
+    /// The newest log index that the next fsync makes durable.
     flushed: Option<u64>,
-    /// The greatest position that was appended, truncated since or not.
+    /// The greatest position that was ever appended, even if it has been truncated since.
     newest: LogPosition,
+    /// The number of truncations that this thread has written. The log's cache counts those that were queued.
     truncations: u64,
     needs_sync: bool,
 }
 
 impl GroupOutcome {
+    /// Adds `item` to the WAL's buffer, and remembers who must be told once it is durable.
     fn write(&mut self, wal: &mut Wal, item: Work, stop: &mut bool) -> Result<(), Fault> {
         match item {
             Work::Append(entries, callback) => {
@@ -315,7 +331,7 @@ impl GroupOutcome {
             callback.io_completed(Ok(()));
         }
         for done in self.waiting.drain(..) {
-            // The caller may have given up; the write stands.
+            // The send fails if the caller has stopped waiting. The write is durable regardless.
             let _ = done.send(());
         }
         // Spare segments are prepared last, so that their I/O does not delay this group's completions.

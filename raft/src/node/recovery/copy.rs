@@ -13,9 +13,11 @@ use crate::config::NodeConfig;
 use crate::environment::Environment;
 use crate::type_config::Vote;
 
-/// Starts a new term if the directory has been used and lacks its incarnation records. It blocks.
+/// Moves the member to an unused term if its directory has been used but has no file `member/incarnations`,
+/// which is how a restored directory is recognized. It blocks.
 ///
-/// `is_adopted` says that the data was converted from a running etcd cluster's, whose terms continue.
+/// `is_adopted` is whether the data was converted from the directory of a running etcd cluster, whose terms
+/// simply continue.
 pub(crate) fn begin_restore(
     opened: &mut Opened,
     environment: &Environment,
@@ -31,8 +33,8 @@ pub(crate) fn begin_restore(
         return Ok(());
     }
     let is_restored = match opened.recovered.incarnation {
-        // Written by a restore from a snapshot, which can reuse the ids of a member that still has its old
-        // data.
+        // No process has run on this directory, so it comes from a restored snapshot. Such a restore can
+        // reuse the ids of a member that still has its old data.
         0 => !is_adopted && opened.voters(config)? > 1,
         _ => is_beyond_level_1(opened, config)?,
     };

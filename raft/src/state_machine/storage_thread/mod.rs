@@ -3,10 +3,11 @@
 //! Rows are written in batches without an fsync. Periodically, or after many bytes, a durable checkpoint
 //! makes the state up to one log position survive a crash. The log may be purged only up to such a position.
 //!
-//! The thread also deletes compacted rows, writes index files, verifies rows and punches holes, in small
-//! batches. [`schedule`] decides what each step does and when, with the rules and constants of [`pacing`],
-//! which protect request latency. [`reclaim`] suspends the pacing on request. [`rewrite`] copies the database
-//! into a new file between these steps.
+//! The thread also deletes compacted rows, writes index files, verifies rows and returns free blocks to the
+//! file system, all in small batches. [`schedule`] decides what each step does and when, with the rules and
+//! constants of [`pacing`], which protect request latency. [`reclaim`] suspends the pacing on request.
+//! [`rewrite`] copies the database into a new file between these steps. The steps themselves are those of
+//! [`Checkpointer`].
 
 mod pacing;
 mod reclaim;
@@ -61,7 +62,8 @@ struct Shared {
 }
 
 impl Shared {
-    /// Keeps a step that waits for apply, or that has much to write, from counting as stalled.
+    /// Reports a step's progress to the disk monitor, so that a step that waits for apply, or that has much
+    /// to write, is not mistaken for a stalled disk.
     fn observe(&self, event: StepEvent) {
         if event == StepEvent::WaitsForApply {
             self.activity().suspend();
@@ -76,6 +78,7 @@ impl Shared {
     }
 }
 
+/// The requests that other threads have made since the last step.
 #[derive(Default)]
 struct Inbox {
     /// Whether apply has advanced since the last step.
@@ -160,8 +163,8 @@ impl StorageThread {
         }
     }
 
-    /// Makes the thread commit without a pause, because it must learn of a new compaction or apply waits for
-    /// it.
+    /// Makes the thread commit without its usual pause. Callers use it when apply is waiting for the
+    /// database, or when the thread must start a new compaction.
     pub(super) fn step_now(&self) {
         {
             let mut inbox = self.shared.inbox.lock();
@@ -234,7 +237,7 @@ impl StorageThread {
         Some(work())
     }
 
-    /// Returns once `limit` has passed in which no long step has completed a part of its work.
+    /// Returns once the thread has reported no progress within a step for `limit`.
     pub(crate) async fn no_progress_for(&self, limit: Duration) {
         while tokio::time::timeout(limit, self.shared.advanced.notified())
             .await
@@ -309,8 +312,8 @@ impl Writer {
         plan: Plan,
         began: Instant,
     ) -> Result<CheckpointStep, Fault> {
-        // Recovery uses this index to detect lost segments. It must be the log's durable end, because a later
-        // index would make an ordinary power loss look like such a loss.
+        // Recovery uses this index to detect lost WAL segments. It must be the log's durable end, because a
+        // later index would make an ordinary power loss look like such a loss.
         checkpointer.log_ends(self.log.flushed());
         if self.shared.frees_pages.swap(false, Ordering::Relaxed) {
             checkpointer.free_pages();
@@ -333,12 +336,15 @@ impl Writer {
     /// Announces that the database is durable up to `at`, which allows the log to be purged up to there.
     fn publish_durable(&self, at: LogPosition) {
         self.log.watermarks().checkpointed(at.index);
-        // A snapshot may have replaced the database since this step released the checkpointer.
+        // Never lower the position. A snapshot may have replaced the database, and published a higher one,
+        // since this step released the checkpointer.
         self.shared
             .durable
             .send_modify(|durable| *durable = Some(at).max(*durable));
     }
 
+    /// Runs the next checkpoint step and the next step of a rewrite, as far as they are due, and returns how
+    /// long to wait afterwards.
     fn next(&mut self) -> Next {
         let next = self.write_if_due();
         if next == Next::End {
@@ -394,7 +400,8 @@ impl Worker for Writer {
 
     fn wait(&self, limit: Option<Duration>) {
         let mut inbox = self.shared.inbox.lock();
-        // Work that arrived since the last step has sent its notification already.
+        // Check the inbox again before sleeping. Work that arrived since the last step has already sent its
+        // notification, so nothing would wake the thread for it.
         let starts_rewrite = self
             .rewrites
             .can_start(&inbox.rewrites, self.progress.borrow().rewritable());

@@ -1,5 +1,8 @@
-//! [`Merge`]: a snapshot, brought forward by archived records. No command runs, so no lease expires
-//! meanwhile.
+//! [`Merge`]: builds the state at a point in time from a snapshot and the archived records that follow it.
+//!
+//! A record has the results of a command, not the command itself. Nothing is executed again, so the result
+//! does not depend on the current time, and no lease expires during the merge. Each record is checked against
+//! the state, so a missing or repeated record is an error instead of a wrong result.
 
 mod spool;
 
@@ -22,7 +25,7 @@ use crate::error::Fault;
 use crate::key_value::KeyValue;
 use crate::revision::{LogPosition, Revision};
 
-/// Why a merge failed. It must not be used afterwards.
+/// Why a merge failed. The [`Merge`] must not be used after an error.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MergeError {
@@ -52,7 +55,8 @@ struct Live {
 pub struct Merge {
     filter: KeyFilter,
     keys: HashMap<Box<[u8]>, Live>,
-    /// The deletions of `revision`. etcd takes a snapshot's revision from its last row, so they must stay.
+    /// The deletions of the current revision. etcd takes a snapshot's revision from its last row, so the
+    /// written snapshot must include them.
     tombstones: Vec<(Revision, Vec<u8>)>,
     spool: Spool,
     /// The granted TTL of each lease, by its id as bbolt orders it.
@@ -186,6 +190,8 @@ impl Merge {
         for (sub, encoded) in (0..).zip(&record.kvs) {
             let kv = KeyValue::decode(encoded).filter(|kv| !kv.key.is_empty());
             let kv = kv.ok_or_else(misfit)?;
+            // Each put must raise its key's version by one, and a deletion (version 0) needs a live key. That
+            // cannot be checked for a key that the filter excludes.
             let before = self.keys.get(kv.key).map_or(0, |live| live.version);
             let continues = if kv.version == 0 {
                 before != 0
@@ -274,7 +280,8 @@ impl Merge {
             .tidy(self.keys.values_mut().map(|live| &mut live.place))
     }
 
-    /// Returns the place of each live record, and as an error each tombstone, in revision order.
+    /// Returns all rows in revision order: `Ok` with the place of a live record in the scratch file, or `Err`
+    /// with the content of a tombstone.
     fn rows(&self) -> Vec<(Revision, Result<Place, &[u8]>)> {
         let live = self.keys.values().map(|live| (live.revision, Ok(live.place)));
         let dead = self
@@ -290,7 +297,8 @@ impl Merge {
         self.write_buckets(Writer::measure(), index, |place| Ok(vec![0; place.bytes]))
     }
 
-    /// Writes a snapshot that claims the log position `index`; 0 leaves the term and the history out too.
+    /// Writes a snapshot that claims the log position `index`. With 0, the term and the history id are left
+    /// out too.
     fn write_at(&self, index: u64, output: &mut dyn Write) -> io::Result<()> {
         let mut hashing = Hashing::new(output);
         let writer = Writer::new(&mut hashing, self.measure(index)?)?;
@@ -315,7 +323,8 @@ impl Merge {
         }
         let compacted = Some(self.revision).filter(|revision| *revision > 1);
         if let Some(main) = compacted.filter(|main| rows.last().is_none_or(|(last, _)| last.main < *main)) {
-            // The revision is that of a restore, which leaves an empty row.
+            // No row has the current revision, as after a restore that raised it. etcd needs a row to learn
+            // the revision, so write an empty one.
             schema::encode_revision(Revision::new(main, 0), false, &mut key);
             writer.put(&key, &[])?;
         }
