@@ -1,9 +1,12 @@
-//! [`Catalog`]: an archive's listing, linked into chains of segments, and the ranges that those make
-//! restorable.
+//! [`Catalog`]: the list of an archive's files, arranged to show which times can be restored.
 //!
-//! A segment continues the one that ends with the index and hash at which it begins. It is restorable from
-//! its beginning if that one is restorable, and otherwise from its first base. It performs no I/O, except to
-//! list.
+//! A *base* is a snapshot, and a *segment* has the changes between two log indexes. Each file's name says
+//! where it begins and ends, so the catalog is built from a listing alone, without reading any file.
+//!
+//! A segment *continues* the one that ends with the log index and hash at which it begins, its *parent*. A
+//! segment can be restored from its beginning if its parent can be restored, and otherwise only from the
+//! first base that was taken within it. A missing file therefore splits a timeline into several restorable
+//! [`Range`]s.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -15,22 +18,22 @@ use kelson_storage::archive::{Boundary, Span};
 use super::bucket::Bucket;
 use super::name::{self, Base, Content, File};
 
-/// Most files that are listed. Each takes about 130 bytes.
+/// Maximum number of files in a listing. Each takes about 130 bytes of memory.
 const FILES_MAX: usize = 4_000_000;
 
-/// Most unknown files whose names are kept.
+/// Maximum number of unrecognized files whose names are kept for display.
 const UNKNOWN_NAMES_MAX: usize = 10;
 
-/// Duration of a segment that only a lost quorum or a clock's step explains, in milliseconds. An idle cluster
-/// seals one each minute.
+/// A segment that lasts longer than this, in milliseconds, spans either a loss of quorum or a jump of the
+/// clock. Even an idle cluster ends a segment every minute.
 const SILENCE_MS: u64 = 5 * 60_000;
 
 /// The files of an archive.
 #[derive(Default)]
 pub(crate) struct Catalog {
-    /// Ordered by the time of their last segment.
+    /// The timelines, ordered by the end time of their last segment.
     pub timelines: Vec<Listing>,
-    /// The number of files that are not this release's, and the first of their names.
+    /// The number of files whose names this release does not recognize, and the first few of those names.
     pub unknown: (u64, Vec<String>),
 }
 
@@ -38,44 +41,51 @@ pub(crate) struct Catalog {
 #[derive(Default)]
 pub(crate) struct Listing {
     pub id: u64,
-    /// Ordered by index.
+    /// The segments, ordered by log index.
     pub links: Vec<Link>,
-    /// Ordered by index, each with the position in `links` of the segment that it is in.
+    /// The bases, ordered by log index. Each comes with the position in `links` of the segment within which
+    /// it was taken.
     pub bases: Vec<(Base, File, usize)>,
-    /// Bases without their segment, and the encrypted twins of plain files.
+    /// Files that no restore uses: bases whose segment is missing, and encrypted duplicates of unencrypted
+    /// files.
     pub spares: Vec<File>,
-    /// Whether copies of the cluster have written different histories into it.
+    /// Whether copies of the cluster have written different histories into this timeline.
     pub is_forked: bool,
 }
 
-/// A segment in its chain.
+/// A segment, and its place in the chain of segments.
 pub(crate) struct Link {
     pub span: Span,
     is_encrypted: bool,
     bytes: u64,
-    /// The segment that it continues.
+    /// The position in [`Listing::links`] of the segment that this one continues.
     pub parent: Option<usize>,
+    /// The number of segments that continue this one. More than one means a fork.
     children: u8,
-    /// Whether a base precedes its end.
+    /// Whether the segment's end can be restored, because this segment or one of its ancestors has a base.
     pub is_restorable: bool,
-    /// Whether it spans a clock's jump ahead that was taken back later. No time within it is offered then.
+    /// Whether the segment spans a forward jump of the clock that was corrected later. Its times are
+    /// meaningless, so none of them is offered for a restore.
     is_misdated: bool,
 }
 
-/// Consecutive segments whose every moment can be restored, and whose times do not step back.
+/// A sequence of consecutive segments in which every point can be restored, and in which the time never steps
+/// back.
 pub(crate) struct Range {
     /// The positions of its segments in [`Listing::links`].
     pub links: Vec<usize>,
     pub first: Boundary,
     pub last: Boundary,
-    /// The times that can be restored. That of `last` is excluded, because a later entry can have it too.
+    /// The times that can be restored, in Unix milliseconds. The time of `last` is excluded, because an entry
+    /// that is not archived yet can have the same time.
     pub times: std::ops::Range<u64>,
-    /// What `--timeline` selects it by: the timeline's id, and in a forked one also a hash.
+    /// The id by which `--timeline` selects this range: the timeline's id and, in a forked timeline, also a
+    /// hash.
     pub id: String,
 }
 
 impl Catalog {
-    /// Lists one `timeline`, or all.
+    /// Lists the files of one `timeline`, or of all timelines, in `bucket`.
     pub(crate) async fn list(bucket: &dyn Bucket, timeline: Option<u64>) -> io::Result<Self> {
         let directory = timeline.map(name::directory).unwrap_or_default();
         let (mut listing, mut files, mut unknown) = (bucket.list(&directory), Vec::new(), (0, Vec::new()));
@@ -139,6 +149,7 @@ impl Link {
 }
 
 impl Listing {
+    /// Links the `files` of timeline `id` into chains, and marks the segments that can be restored.
     fn of(id: u64, mut files: Vec<File>) -> Self {
         files.sort_unstable();
         let mut listing = Self {
@@ -156,6 +167,7 @@ impl Listing {
                 }
             }
         }
+        // A base is usable only together with the segment that its name refers to.
         for (base, file) in bases {
             let holds = |at: &usize| {
                 let Span { from, to, .. } = listing.links[*at].span;
@@ -174,6 +186,8 @@ impl Listing {
         for at in 0..listing.links.len() {
             listing.links[at].is_restorable |= listing.continues_restorable(at);
         }
+        // A long segment is misdated if a later segment begins before its end, because the clock was then set
+        // back.
         let mut earliest_later = u64::MAX;
         for link in listing.links.iter_mut().rev() {
             link.is_misdated = link.duration_ms() > SILENCE_MS && earliest_later < link.span.to.time_ms;
@@ -182,11 +196,13 @@ impl Listing {
         listing
     }
 
+    /// Appends the segment `span`, and detects whether it forks the timeline. `parent` is the segment that
+    /// ends where it begins.
     fn add(&mut self, span: Span, file: &File, parent: Option<usize>) {
         let parent = parent.filter(|parent| self.links[*parent].span.to.revision == span.from.revision);
         if let Some(last) = self.links.last() {
             self.is_forked |= span.from.index <= last.span.to.index && parent != Some(self.links.len() - 1);
-            // Within one history the revision never falls, not even across a gap.
+            // Within one history the revision never decreases, not even across a gap.
             self.is_forked |= span.from.revision < last.span.to.revision;
         }
         if let Some(parent) = parent {
@@ -203,7 +219,7 @@ impl Listing {
         });
     }
 
-    /// Returns all its files, the segments last.
+    /// Returns all files of the timeline, with the segments last.
     pub(crate) fn files(&self) -> impl Iterator<Item = File> {
         let bases = self.bases.iter().map(|(_, file, _)| *file);
         bases
@@ -275,8 +291,9 @@ impl Listing {
             .collect()
     }
 
-    /// Groups the segments that are `selected`. Each is put behind its parent if that has no other child and
-    /// `joins` it.
+    /// Groups the segments for which `selected` is true into sequences. A segment is appended to its parent's
+    /// sequence if it is the parent's only child and `joins` is true for the two. Otherwise it starts a new
+    /// one.
     fn group(
         &self,
         selected: impl Fn(&Link) -> bool,
@@ -306,8 +323,8 @@ impl Listing {
         Some((before, span.from))
     }
 
-    /// Returns the time and the bytes that were archived after the segment at `link`. No segment counts for
-    /// more than `longest`, so neither an outage nor a clock's step makes a file old.
+    /// Returns the duration and the bytes of all segments after the one at `link`. No segment counts for more
+    /// than `longest`, so that an outage or a jump of the clock cannot make files expire early.
     pub(crate) fn archived_after(&self, link: usize, longest: Duration) -> (Duration, u64) {
         self.links[link + 1..]
             .iter()
@@ -317,8 +334,9 @@ impl Listing {
             })
     }
 
-    /// Returns the files that `retention` does not need, the segments last. The newest base before that
-    /// period stays, and so does the one before it, from which an export may be reading.
+    /// Returns the files that are no longer needed to restore the last `retention` period, with the segments
+    /// last. The newest base before that period is kept, because restoring the period's start needs it. So is
+    /// the base before that one, because a running export may still be reading it.
     pub(crate) fn expired(&self, retention: Duration, longest: Duration) -> Vec<File> {
         let old = self
             .bases

@@ -1,11 +1,12 @@
-//! The continuous archive (`--archive-url`): a snapshot each day, called a *base*, and a *segment* of changes
-//! every 5 s.
+//! The continuous archive (`--archive-url`), for point-in-time recovery. It stores a snapshot each day,
+//! called a *base*, and a *segment* of changes every 5 s. The files of one history of a cluster form a
+//! *timeline*. The module `reader` shows with an example how a point in time is restored from them.
 //!
 //! | module | role |
 //! |---|---|
-//! | `member` | what a member does: sealing, uploading, taking bases and pruning |
-//! | `reader` | the state at a time or revision, from a base and its segments |
-//! | `catalog`, `route` | what a listing makes restorable; the files that lead to one moment |
+//! | `member` | what a member does: ending segments (*sealing*), uploading, taking bases and deleting old files |
+//! | `reader` | rebuilds the state at a time or revision, from a base and its segments |
+//! | `catalog`, `route` | which times a listing of files can restore; which files are needed for one of them |
 //! | `name`, `time` | the names of files, which are the only catalog; times as text |
 //! | `bucket`, `object_bucket` | the operations on an archive's files; those on a bucket or a directory |
 //! | `deletion`, `error_text` | deleting around the files that a bucket keeps; errors without credentials |

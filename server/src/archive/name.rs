@@ -1,4 +1,8 @@
-//! [`File`]: what the name of an archived file says. Names are the archive's only catalog.
+//! [`File`]: the names of an archive's files. There is no separate catalog: a name has everything that is needed to plan a restore.
+//!
+//! A segment (`log/`) has the changes between two points, and its name has the log index, revision, time and
+//! hash of both. A base (`base/`) is a snapshot. Its name has its own position, and the log index and hash at
+//! the end of the segment within which it was taken.
 //!
 //! ```text
 //! TIMELINE/log/INDEX-INDEX-REVISION-REVISION-TIME-TIME-HASH-HASH.v1.zst[.age]
@@ -13,7 +17,7 @@ const SEGMENT_SUFFIX: &str = ".v1.zst";
 const BASE_SUFFIX: &str = ".v1.db.zst";
 const ENCRYPTED_SUFFIX: &str = ".age";
 
-/// Most files in one deletion. Source: S3's `DeleteObjects`.
+/// Maximum number of files in one delete request. Source: S3's `DeleteObjects`.
 const DELETION_FILES_MAX: usize = 1000;
 
 /// A snapshot that was taken within a segment.
@@ -55,7 +59,8 @@ impl Content {
         }
     }
 
-    /// Returns the name of the unencrypted file, which is also the label of its envelope.
+    /// Returns the name of the unencrypted file. The same text is stored as a label inside the file, so that
+    /// a renamed file is detected.
     pub(crate) fn label(&self) -> String {
         let directory = directory(self.timeline());
         match *self {
@@ -102,6 +107,7 @@ impl Content {
             let boundary = |at| Boundary::new(number(at)?, hash(6 + at)?, number(2 + at)?, number(4 + at)?);
             Self::Segment(Span::new(timeline, boundary(0)?, boundary(1)?)?)
         };
+        // Accept only the exact spelling that this release writes, so that one file cannot have two names.
         (content.label() == label).then_some(content)
     }
 }
@@ -121,8 +127,8 @@ impl File {
         self.content.name(self.is_encrypted)
     }
 
-    /// Splits `files`, in which the bases come first, into the requests that delete them. None has both bases
-    /// and segments, so an interruption leaves no base without its segments.
+    /// Splits `files`, in which the bases come first, into the requests that delete them. No request has both
+    /// bases and segments, so an interrupted deletion never leaves a base without its segments.
     pub(crate) fn deletions(files: &[Self]) -> impl Iterator<Item = &[Self]> {
         let is_base = |file: &Self| matches!(file.content, Content::Base(_));
         let kinds = files.chunk_by(move |one, other| is_base(one) == is_base(other));

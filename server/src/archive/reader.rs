@@ -1,7 +1,34 @@
-//! [`Reader`]: fetches and verifies an archive's files, and merges them into the state at one moment.
+//! [`Reader`]: restores the state at one point in time from an archive.
 //!
-//! Nothing of a file is used before its checksum has been verified. Memory holds [`PREFETCH`] compressed
-//! segments, one decompressed one, and the keys. A base and the values are in scratch files without names.
+//! An archive holds two kinds of file. A *base* is a snapshot of the whole state. A *segment* has the changes
+//! of a few seconds, as a list of records. A restore loads the newest base before the target, and replays the
+//! segments from there up to the target. The list of those files is a [`Route`].
+//!
+//! # Example: restoring the state at second 22
+//!
+//! ```text
+//! second     0     5     10    15    20    25    30
+//! segments   |--A--|--B--|--C--|--D--|--E--|--F--|
+//! bases      X                 Y         ^ target
+//! ```
+//!
+//! 1. The file names alone give the times of all files, so one listing is enough to choose the route: base Y,
+//!    and the segments D and E. The other files are not fetched, and the restore works even if B is lost.
+//! 2. The reader downloads Y, verifies it, and loads its keys into a [`Merge`].
+//! 3. It replays D, the segment within which Y was taken. Records that Y already includes are skipped.
+//! 4. It replays E, and stops at the first record after second 22.
+//!
+//! If Y turns out to be corrupt, the reader looks for a route without it, and starts over with base X and the
+//! segments A to E. The result is the same, and comes with a warning. If B is lost as well, the restore
+//! fails. It never skips a gap, because the result would be a state that the cluster never had.
+//!
+//! The test `the_routes_to_second_22` in `tests.rs` checks the routes of this example.
+//!
+//! # Memory and verification
+//!
+//! No part of a file is used before its checksum has been verified. Memory holds the keys, up to [`PREFETCH`]
+//! compressed segments and one decompressed segment. The base and all values are kept in unnamed temporary
+//! files, so an archive can be much larger than the memory.
 
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -20,55 +47,63 @@ use super::route::{Route, Target};
 use crate::backup::space::free_bytes;
 use crate::base::envelope::{self, Identities};
 
-/// Segments that are fetched concurrently.
+/// The number of segments that are fetched concurrently.
 const PREFETCH: usize = 16;
 
-/// Bytes of one request, which bounds the memory of a download.
+/// Maximum number of bytes fetched by one request, which bounds the memory of a download.
 const REQUEST_BYTES: u64 = 8 * 1024 * 1024;
 
-/// Requests for one base that are in flight.
+/// The number of concurrent requests for the parts of a base.
 const BASE_REQUESTS: usize = 4;
 
 /// Why an archive could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
-    /// The file is missing or is not what its name says. Others may be intact.
+    /// One file is missing or corrupt, or its content does not match its name. A route that avoids this file
+    /// may still work.
     #[error("cannot read {}: {why}", file.name())]
     File { file: Box<File>, why: String },
-    /// The text says what has failed.
+    /// Any other failure, such as a network error or a full disk, which another route would not avoid.
     #[error("{0}")]
     Other(String),
 }
 
 impl ReadError {
+    /// Returns the error for a `file` that cannot be used, for the reason `why`.
     pub(crate) fn of(file: &File, why: impl ToString) -> Self {
         let (file, why) = (Box::new(*file), why.to_string());
         Self::File { file, why }
     }
 }
 
-/// The state at one moment.
+/// The result of a restore.
 pub(crate) struct Restored {
+    /// The restored keys, leases, alarms, users and roles.
     pub merge: Merge,
-    /// The id of its range.
+    /// The id of the timeline that the state is from, in the form that `--timeline` takes.
     pub id: String,
-    /// The time that was requested or, for another target, the time at which the state was reached.
+    /// The time of the state, in Unix milliseconds. It is the requested time if the target was a time, and
+    /// otherwise the time at which the cluster reached that state.
     pub time_ms: u64,
-    /// Damaged files that an older base has made up for.
+    /// One message for each unusable file that the restore had to avoid.
     pub warnings: Vec<String>,
 }
 
-/// Reads one archive.
+/// Reads the files of one archive.
 pub(crate) struct Reader {
     pub bucket: Arc<dyn Bucket>,
+    /// The private keys with which encrypted files are decrypted.
     pub identities: Identities,
-    /// The directory for scratch files.
+    /// The directory for temporary files.
     pub scratch: PathBuf,
 }
 
 impl Reader {
-    /// Returns the state of the keys that `filter` selects at `target`. `progress` receives the number of
-    /// bytes to fetch, and returns the function that receives those fetched so far.
+    /// Restores the state at `target`, with only the keys that `filter` selects. `selector` is the value of
+    /// `--timeline`. If a file is unusable, the restore starts over on a route that avoids it.
+    ///
+    /// `progress` is called at the start of each attempt with the total number of bytes to fetch. It returns
+    /// a callback, which then receives the number of bytes fetched so far.
     pub(crate) async fn restore<P: FnMut(u64)>(
         &self,
         catalog: &Catalog,
@@ -78,13 +113,13 @@ impl Reader {
         progress: impl Fn(u64) -> P,
     ) -> Result<Restored, String> {
         let mut route = Route::find(catalog, selector, target)?;
-        let (mut intact, mut warnings) = (None::<Catalog>, Vec::new());
+        let (mut usable_files, mut warnings) = (None::<Catalog>, Vec::new());
         loop {
             let bytes = route
                 .segments
                 .iter()
                 .fold(route.base.bytes, |sum, file| sum.saturating_add(file.bytes));
-            let error = match self.follow(&route, filter, &mut progress(bytes)).await {
+            let error = match self.replay(&route, filter, &mut progress(bytes)).await {
                 Ok((merge, time_ms)) => {
                     let id = route.id;
                     return Ok(Restored {
@@ -99,8 +134,10 @@ impl Reader {
             let ReadError::File { file, .. } = &error else {
                 return Err(error.to_string());
             };
-            let rest = intact.insert(
-                intact
+            // Look for the same target in a catalog without the bad file. Each attempt removes one file, so
+            // the loop ends.
+            let rest = usable_files.insert(
+                usable_files
                     .as_ref()
                     .unwrap_or(catalog)
                     .without(|other| other == &**file),
@@ -111,7 +148,8 @@ impl Reader {
         }
     }
 
-    async fn follow(
+    /// Loads the base of `route` and replays its segments up to its target. Returns the state and its time.
+    async fn replay(
         &self,
         route: &Route,
         filter: &KeyFilter,
@@ -127,6 +165,8 @@ impl Reader {
             let is_last = Some(file) == route.segments.last();
             for record in records? {
                 let record = record.map_err(|why| ReadError::of(file, why))?;
+                // A clock can step back between segments, so an earlier segment may have later times than the
+                // target. Times are therefore compared only in the last segment.
                 match route.target {
                     Target::Time(wanted) if is_last && record.time_ms > wanted => break,
                     Target::Revision(wanted) if merge.revision() == wanted => return Ok((merge, time_ms)),
@@ -134,6 +174,7 @@ impl Reader {
                         .apply(&record)
                         .map_err(|error| self.merge_failed(file, error))?,
                 }
+                // A record that the base already includes was skipped, and does not change the state's time.
                 time_ms = if record.index > base.at.index {
                     record.time_ms
                 } else {
@@ -150,7 +191,8 @@ impl Reader {
         })
     }
 
-    /// Loads the keys of a base that `filter` selects.
+    /// Downloads the base `file`, decrypts and decompresses it, verifies it, and loads the keys that `filter`
+    /// selects.
     pub(crate) async fn base(
         &self,
         file: &File,
@@ -169,6 +211,7 @@ impl Reader {
         packed.rewind().map_err(unwritable)?;
         let content = envelope::open(BufReader::new(packed), &file.content.label(), identities);
         let unpacked = self.unpack(file, content.map_err(|why| ReadError::of(file, why))?)?;
+        // The temporary file has no name. This text takes the place of its path in error messages.
         let name = Path::new("the snapshot in it");
         let disk = ReadOnlyDisk::with_file(name, unpacked).map_err(unwritable)?;
         let load = |scratch| {
@@ -177,6 +220,7 @@ impl Reader {
             Merge::new(&snapshot, scratch, filter.clone(), &mut |_| ())
         };
         let merge = load(self.scratch_file()?).map_err(|error| self.merge_failed(file, error))?;
+        // The route was chosen by file names alone, so check that the content matches the name.
         match file.content {
             Content::Base(base)
                 if (base.at.index, base.at.revision) == (merge.base_index(), merge.revision()) =>
@@ -190,12 +234,13 @@ impl Reader {
         }
     }
 
-    /// Returns the records of each of the segments `files`, in order.
+    /// Fetches and verifies the segments `files`, several at a time, and yields the records of each in order.
     pub(crate) fn segments<'a>(
         &'a self,
         files: &'a [File],
     ) -> impl Stream<Item = (&'a File, Result<Records, ReadError>)> + 'a {
         let fetch = async move |file: &'a File| {
+            // The size comes from the listing. Check it before the file is downloaded into memory.
             if file.bytes > 2 * SEGMENT_BYTES_MAX as u64 {
                 return (file, Err(ReadError::of(file, "it is larger than any segment")));
             }
@@ -212,7 +257,8 @@ impl Reader {
         stream::iter(files).map(fetch).buffered(PREFETCH).map(decode)
     }
 
-    /// Returns the error for a merge that has failed over `file`.
+    /// Converts a failure to merge `file`. An I/O error comes from the local temporary file; any other error
+    /// is blamed on `file`.
     pub(crate) fn merge_failed(&self, file: &File, error: MergeError) -> ReadError {
         match error {
             MergeError::Io(error) => self.scratch_failed(&error),
@@ -220,6 +266,7 @@ impl Reader {
         }
     }
 
+    /// Returns the error for a failed operation on a temporary file.
     pub(crate) fn scratch_failed(&self, error: &io::Error) -> ReadError {
         ReadError::Other(format!(
             "cannot use a temporary file in {}: {error}",
@@ -227,6 +274,8 @@ impl Reader {
         ))
     }
 
+    /// Returns the keys with which to decrypt `file`, or `None` if it is not encrypted. It fails if the file
+    /// is encrypted and no key was given.
     fn identities_for(&self, file: &File) -> Result<Option<&Identities>, ReadError> {
         if file.is_encrypted && self.identities.is_empty() {
             let why = format!(
@@ -238,7 +287,8 @@ impl Reader {
         Ok(file.is_encrypted.then_some(&self.identities))
     }
 
-    /// Returns the requests for the consecutive parts of `file`.
+    /// Returns one future per consecutive part of `file`, which fetches that part. The caller decides how
+    /// many of them run concurrently.
     fn parts<'a>(
         &'a self,
         file: &'a File,
@@ -256,11 +306,11 @@ impl Reader {
         stream::iter((0..file.bytes).step_by(REQUEST_BYTES as usize)).map(get)
     }
 
-    /// Copies the `content` of `file` to a scratch file. It leaves half of the free space, which the merge
-    /// needs.
+    /// Copies the decompressed `content` of `file` to a temporary file. It fails rather than use more than
+    /// half of the free space, because the merge needs the other half for its copy of the values.
     fn unpack(&self, file: &File, mut content: impl Read) -> Result<std::fs::File, ReadError> {
         let (mut unpacked, mut buffer) = (self.scratch_file()?, vec![0; 512 * 1024]);
-        // Some network file systems report no free space at all.
+        // Some network file systems always report 0 free bytes, so 0 is treated as unknown.
         let mut room = free_bytes(&self.scratch)
             .ok()
             .filter(|free| *free > 0)
@@ -285,7 +335,8 @@ impl Reader {
     }
 }
 
-/// Opens the envelope of a segment, and verifies its checksum.
+/// Decrypts and decompresses `packed`, the content of the segment `file`, and verifies its checksum. The
+/// decompressed size is limited, so that a corrupt file cannot exhaust the memory.
 pub(super) fn decode_segment(
     file: &File,
     packed: &[u8],

@@ -1,4 +1,7 @@
-//! [`Route`]: the base and the segments that lead to one moment, or the reason why none do.
+//! [`Route`]: chooses the files that a point-in-time restore must read, or explains why it is not possible.
+//!
+//! A route is the newest base (a snapshot) before the target, and the segments of changes from there to the
+//! target. It is found from the [`Catalog`] of file names alone. [`super::reader`] has an example.
 
 use kelson_storage::archive::{Boundary, Span};
 
@@ -6,7 +9,7 @@ use super::catalog::{Catalog, Listing, Range};
 use super::name::{self, File};
 use super::time;
 
-/// A moment that is to be restored.
+/// The point in time that is to be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     /// After all changes up to and including this Unix millisecond.
@@ -19,14 +22,14 @@ pub(crate) enum Target {
     EndOf(Span),
 }
 
-/// The files to read, in order. The first segment is the one that the base was taken in.
+/// The files to read, in order. The first segment is the one within which the base was taken.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub base: File,
     pub segments: Vec<File>,
     /// Where to stop in the last segment. It is never [`Target::Latest`].
     pub target: Target,
-    /// The id of the range that it ends in.
+    /// The id of the restorable range that contains the target, in the form that `--timeline` takes.
     pub id: String,
 }
 
@@ -36,7 +39,9 @@ pub(crate) fn selects(selector: &str, id: &str) -> bool {
 }
 
 impl Route {
-    /// Finds the route to `target` among the ranges that `selector` selects. The error says what to do.
+    /// Finds the route to `target` among the ranges that `selector`, the value of `--timeline`, selects. It
+    /// fails if no range has the target, or if several do. The error is a message that tells the user what to
+    /// do.
     pub(crate) fn find(catalog: &Catalog, selector: &str, target: Target) -> Result<Self, String> {
         let mut selected = Vec::new();
         for listing in &catalog.timelines {
@@ -50,7 +55,8 @@ impl Route {
             .iter()
             .filter_map(|(listing, range)| Some((*listing, range, fit(listing, range, target)?)))
             .collect();
-        // Within one history a revision is one moment, and the latest moment is in the last range.
+        // Several ranges of one history are not ambiguous for these targets. A revision has the same state in
+        // each of them, and the latest state is in the last range.
         match target {
             Target::Revision(_) => fits.dedup_by_key(|(_, range, _)| &range.id),
             Target::Latest => {
@@ -66,7 +72,8 @@ impl Route {
         }
     }
 
-    /// Returns the route to `target`, which is in the segment at `last`.
+    /// Returns the route to `target`, which is in the segment at position `last`. It follows the segments
+    /// backwards from there until it finds a base that is not after the target.
     fn to(listing: &Listing, range: &Range, last: usize, target: Target) -> Self {
         let (mut link, mut segments) = (last, Vec::new());
         let base = loop {
@@ -96,7 +103,8 @@ impl Route {
     }
 }
 
-/// Another timeline that has changes of the moment, and no base for them.
+/// Another timeline that also covers the target, but cannot restore it because it has no base. The user may
+/// have meant that timeline.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Rival {
     pub id: String,
@@ -127,7 +135,7 @@ impl Route {
     }
 }
 
-/// Returns the segment of `range` that `target` is in.
+/// Returns the position of the segment of `range` that contains `target`, if there is one.
 fn fit(listing: &Listing, range: &Range, target: Target) -> Option<usize> {
     let mut links = range.links.iter().copied();
     let span = |link: &usize| listing.links[*link].span;
@@ -152,6 +160,7 @@ fn describe(target: Target) -> String {
     }
 }
 
+/// Returns the message for a `target` that several ranges contain, with the choices.
 fn explain_ambiguity(fits: &[(&Listing, &Range, usize)], target: Target) -> String {
     let choices = fits.iter().map(|(listing, range, link)| {
         let Span { from, to, .. } = listing.links[*link].span;
@@ -172,6 +181,8 @@ fn explain_ambiguity(fits: &[(&Listing, &Range, usize)], target: Target) -> Stri
     )
 }
 
+/// Returns the message for a `target` that no range contains, with the missing files and the nearest points
+/// that can be restored.
 fn explain_absence(
     catalog: &Catalog,
     selector: &str,
@@ -195,7 +206,7 @@ fn explain_absence(
     let causes: String = listings
         .filter_map(|listing| missing_files(listing, wanted, of))
         .collect();
-    // The first and the last moment of each range: what is compared, the time and the revision.
+    // The first and the last point of each range, each as the value to compare with `wanted` and its text.
     let ends = selected.iter().flat_map(|(_, range)| {
         let moments = [
             (range.times.start, range.first),
@@ -222,7 +233,9 @@ fn explain_absence(
     format!("{} cannot be restored{causes}. {nearest}.", describe(target))
 }
 
-/// Names the files that would make the moment restorable at which `of` is `wanted`, if `listing` covers that.
+/// Describes the missing files that keep `listing` from restoring the point `wanted`. `of` extracts the
+/// comparable value, a time or a revision, from a segment boundary. Returns `None` if no missing file is to
+/// blame.
 fn missing_files(listing: &Listing, wanted: u64, of: fn(&Boundary) -> u64) -> Option<String> {
     let mut link = listing
         .links
@@ -241,7 +254,7 @@ fn missing_files(listing: &Listing, wanted: u64, of: fn(&Boundary) -> u64) -> Op
     }
 }
 
-/// Describes the gap between two boundaries of `timeline`, with the name of the first file that it lacks.
+/// Describes the gap between two segment boundaries of `timeline`, with the name of the first missing file.
 pub(crate) fn describe_gap(timeline: u64, (before, after): (Boundary, Boundary)) -> String {
     format!(
         "the changes from {} to {} are missing, beginning with {}/log/{:020}-*",

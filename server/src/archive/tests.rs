@@ -57,6 +57,25 @@ fn route(catalog: &Catalog, second: u64) -> Result<usize, String> {
     Route::find(catalog, "", Target::Time(1000 * second)).map(|route| route.segments.len())
 }
 
+/// The example in the documentation of `reader`.
+#[test]
+fn the_routes_to_second_22() {
+    let files = chain(steady(6), &[0, 3]);
+    let [a, x, b, c, d, y, e, _f] = files[..] else {
+        panic!("{files:?}");
+    };
+    let catalog = Catalog::of(files);
+    let route_without = |lost: &[File]| {
+        let rest = catalog.without(|file| lost.contains(file));
+        let route = Route::find(&rest, "", Target::Time(22_000)).ok()?;
+        Some((route.base, route.segments))
+    };
+    assert_eq!(route_without(&[]), Some((y, vec![d, e])));
+    assert_eq!(route_without(&[b]), Some((y, vec![d, e])));
+    assert_eq!(route_without(&[y]), Some((x, vec![a, b, c, d, e])));
+    assert_eq!(route_without(&[y, b]), None);
+}
+
 #[test]
 fn no_route_crosses_a_gap_and_the_refusal_names_the_file_and_the_nearest_times() {
     let is_third = |file: &File| matches!(file.content, Content::Segment(span) if span.from.index == 20);

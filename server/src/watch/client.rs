@@ -10,7 +10,8 @@ use http::{HeaderMap, header};
 pub(crate) struct Client {
     /// Its address, for display; `None` on a Unix socket and within this process.
     pub remote: Option<SocketAddr>,
-    /// Its software. A client that pretends to be another changes only how it is refused.
+    /// The client's software. It is not authenticated, but a client that pretends to be another only changes
+    /// how it is refused.
     pub library: Library,
 }
 

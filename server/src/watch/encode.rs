@@ -69,8 +69,9 @@ impl<'a> Encoder<'a> {
     }
 }
 
-/// The key's record before the whole revision: etcd gives the pair at `mod_revision - 1`, also to the second
-/// change of a key in one revision, and none to a put that creates.
+/// Returns the revision of the record that `event` reports as `prev_kv`: the key's record from before the
+/// whole revision. etcd reports the pair at `mod_revision - 1`, even for the second change of a key within
+/// one revision, and reports none for a put that creates the key.
 fn before_the_batch(batch: &EventBatch, event: &Event) -> Option<Revision> {
     let mut previous = event.previous?;
     if event.kind == EventKind::Delete && previous.main == batch.revision {

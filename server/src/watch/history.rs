@@ -1,8 +1,9 @@
 //! [`HistoryReader`]: reads and encodes past events for unsynced watchers. It blocks, and runs on the
 //! blocking pool.
 //!
-//! Each watcher reads from its own position, and only the events of its own keys. The reader keeps its newest
-//! batches, so watchers of the same keys that resume together share one read and one copy of each event.
+//! Each watcher reads from its own position, and only the events of its own keys. The reader caches (*keeps*)
+//! its newest batches. When many watchers of the same keys resume together, as after a restart of their
+//! clients, they therefore share one read and one copy of each event.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,23 +20,27 @@ use super::schedule::Rank;
 use super::source::Source;
 use super::watchers::{Filters, Slot};
 
-/// Approximate bytes of events in one batch, and of the work after which a read serves no further watcher.
-/// Two batches fit into a send queue that is half full.
+/// Approximate size of the events in one batch, in bytes. It is also the amount of work after which a read
+/// serves no additional watcher. Two batches fit into a send queue that is half full.
 const BATCH_BYTES: usize = 512 * 1024;
 
-/// Bytes of events at which a batch ends early. The size of `prev_kv` is not known before it is read.
+/// Size of the encoded events at which a batch ends early, in bytes. A batch can exceed [`BATCH_BYTES`]
+/// because the size of `prev_kv` is not known before it is read.
 const BATCH_BYTES_MAX: usize = 2 * BATCH_BYTES;
 
-/// Bytes of the batches that are kept, apart from one that is larger than this by itself.
+/// Maximum total size of the cached batches, in bytes. One batch that is larger than this by itself may be
+/// cached in addition.
 const KEPT_BYTES_MAX: usize = 16 * BATCH_BYTES;
 
-/// Bytes of records that a batch must have read to be worth keeping.
+/// A batch is cached only if its events, or the records that were read for it, have at least this many bytes.
+/// A smaller one is cheap to read again.
 const KEPT_FROM_READ_BYTES: usize = 16 * 1024;
 
 /// Maximum number of distinct revisions in one response. Source: etcd `watchBatchMaxRevs`.
 pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 
-/// All that decides which events a watcher receives, and how they are encoded.
+/// Everything that determines which events a watcher receives, and how they are encoded. Watchers with equal
+/// interests can share a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Interest {
     pub(crate) range: WatchedRange,
@@ -46,22 +51,22 @@ pub(crate) struct Interest {
 /// One watcher's request for history.
 pub(crate) struct Turn {
     pub(crate) slot: Slot,
-    /// The watcher's rank in the schedule. It tells the watcher from a later one in the same slot.
+    /// The watcher's rank in the schedule. It distinguishes the watcher from a later one in the same slot.
     pub(crate) rank: Rank,
     pub(crate) interest: Interest,
     /// The first revision that the watcher still needs.
     pub(crate) position: u64,
-    /// Whether a member may have sent the watcher away. It then gets compacted events that are still in
-    /// memory, unless it needs previous pairs.
+    /// Whether the watcher may have moved here from a member that could not serve it. It then gets compacted
+    /// events that are still in memory, unless it needs `prev_kv`.
     pub(crate) has_moved: bool,
 }
 
-/// A turn, and what the reader has made of it.
+/// A turn and its result.
 pub(crate) type FinishedTurn = (Turn, Outcome);
 
 /// The result of a turn.
 pub(crate) enum Outcome {
-    /// The read had done its share of work before it reached this turn.
+    /// The read reached its limit of work before this turn.
     NotServed,
     /// The watcher's position is below this compact revision.
     Compacted(u64),
@@ -117,6 +122,7 @@ struct Batch {
 }
 
 impl Batch {
+    /// Whether this batch has the next events for `turn`, given the current compact revision.
     fn serves(&self, turn: &Turn, compacted: u64) -> bool {
         (self.from..self.next).contains(&turn.position)
             && self.compacted == compacted
@@ -136,7 +142,8 @@ pub(crate) struct HistoryReader {
 }
 
 impl HistoryReader {
-    /// Serves `turns` in order, until about [`BATCH_BYTES`] have been read or produced. Returns all of them.
+    /// Serves `turns` in order, until about [`BATCH_BYTES`] have been read or produced. The remaining turns
+    /// are returned as [`Outcome::NotServed`].
     pub(crate) fn read(&self, turns: Vec<Turn>, source: &impl Source) -> Result<Vec<FinishedTurn>, Fault> {
         let mut work_bytes = 0;
         let finish = |turn: Turn| {
@@ -149,8 +156,8 @@ impl HistoryReader {
         turns.into_iter().map(finish).collect()
     }
 
-    /// Frees batches while no read is in flight. If watchers are still unsynced, they wait for slow clients
-    /// and may need the batches later, so only an oversized one is freed.
+    /// Frees the cached batches. It is called while no read is in flight. If watchers are still unsynced,
+    /// they are waiting for slow clients and may need the batches later, so only an oversized batch is freed.
     pub(crate) fn trim(&self, has_unsynced_watchers: bool) {
         let mut kept = self.kept.lock();
         kept.retain(|batch| has_unsynced_watchers && !batch.is_oversized());
@@ -166,7 +173,7 @@ impl HistoryReader {
             None => match read_batch(turn, compacted, source) {
                 Ok((batch, read_bytes)) => (Arc::new(batch), read_bytes),
                 Err(ReadError::Fault(fault)) => return Err(fault),
-                // The store rejects history for no other reason.
+                // The store rejects a read of history only if its position is compacted.
                 Err(ReadError::Rejected(_)) if turn.has_moved && !turn.interest.prev_kv => {
                     return serve_from_memory(turn, source, work_bytes);
                 }
@@ -192,7 +199,8 @@ impl HistoryReader {
             kept.retain(|older| !older.is_oversized());
         }
         kept.push_back(batch);
-        // The minimum bounds the number of batches, which a lookup passes through.
+        // Each batch counts with a minimum size. That bounds the number of batches, which a lookup searches
+        // one by one.
         let size = |batch: &Batch| match batch.is_oversized() {
             true => 0,
             false => batch.bytes.max(KEPT_FROM_READ_BYTES),
@@ -206,8 +214,8 @@ impl HistoryReader {
     }
 }
 
-/// Serves a turn whose position has been compacted from the event ring or the saved events. Adds the cost to
-/// `work_bytes`.
+/// Serves a turn whose position is already compacted, from the event ring or from the events that the
+/// compaction saved in memory. Adds the cost to `work_bytes`.
 fn serve_from_memory(turn: &Turn, source: &impl Source, work_bytes: &mut usize) -> Result<Outcome, Fault> {
     let Interest { range, filters, .. } = &turn.interest;
     let present = source.present().revision;
@@ -267,7 +275,8 @@ fn read_batch(turn: &Turn, compacted: u64, source: &impl Source) -> Result<(Batc
             events.push((revision.revision, encoded));
         }
     }
-    // A compaction may have deleted previous pairs while the events were encoded.
+    // A compaction may have deleted the records for `prev_kv` while the events were encoded. The events would
+    // then silently come without them.
     if source.compacted() > turn.position {
         return Err(Rejected::Compacted.into());
     }

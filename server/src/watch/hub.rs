@@ -5,8 +5,9 @@
 //! This file manages streams and watchers and handles requests. `synced.rs` delivers events from the ring,
 //! and `unsynced.rs` events from history.
 //!
-//! Invariants: a watcher is in exactly one state: synced, unsynced or ended. For a
-//! synced watcher, every matching event from its start revision to `next - 1` has been queued.
+//! Invariants: a watcher is in exactly one state: synced (it gets new events as they come), unsynced (it is
+//! reading history) or ended (by a compaction). For a synced watcher, every matching event from its start
+//! revision to `next - 1` has been queued. [The parent module](super) has an example.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
@@ -59,8 +60,10 @@ pub(crate) struct Hub {
     /// The open streams. The map's order never affects the order of responses.
     pub(super) streams: HashMap<StreamId, StreamState>,
     pub(super) watchers: WatcherSlab,
-    /// A new watcher of etcd's Go client without a start revision, until [`Hub::note_creation`] has seen it.
+    /// The watcher that the last request created, if it belongs to etcd's Go client and has no start
+    /// revision. [`Hub::note_creation`] takes it.
     pub(super) just_created: Option<Slot>,
+    /// The synced watchers, indexed by the keys that they watch.
     pub(super) synced: GroupIndex,
     /// The unsynced watchers, ordered by the first revision that each still needs.
     pub(super) unsynced: BTreeSet<(u64, Slot)>,
@@ -78,11 +81,11 @@ pub(super) struct StreamState {
     pub(super) send_queue: Arc<SendQueue>,
     /// Whose permissions the watchers have; `None`: anonymous.
     pub(super) actor: Option<Actor>,
-    /// The auth revision at which the actor was last identified. A user of that name who was added later is
-    /// another one.
+    /// The auth revision at which the actor was last identified. A user with the same name who was added
+    /// after that is a different user, and must not inherit the stream.
     pub(super) identified_at: u64,
     pub(super) client: Client,
-    /// Set by [`Hub::expect_moved`].
+    /// The start revisions by which a watcher is recognized as having moved here. See [`Hub::expect_moved`].
     moved_starts: Option<RangeInclusive<u64>>,
     pub(super) watchers: BTreeMap<i64, Slot>,
     /// The first candidate for an automatically assigned watch id. It never decreases.
@@ -155,8 +158,9 @@ impl Hub {
         }
     }
 
-    /// Records that a watcher of `stream` with one of these start revisions may continue one that a member
-    /// has sent away.
+    /// Records that a new watcher of `stream` with a start revision in `starts` has probably *moved*: a
+    /// member that could not serve ended its stream, and the client is resuming it here. Such a watcher can
+    /// get recently compacted events from memory, because its client was not slow.
     pub(crate) fn expect_moved(&mut self, stream: StreamId, starts: RangeInclusive<u64>) {
         if let Some(state) = self.streams.get_mut(&stream) {
             state.moved_starts = Some(starts);
@@ -209,6 +213,9 @@ impl Hub {
         }
     }
 
+    /// Handles a create request. It queues the response before it registers the watcher, so the client gets
+    /// the watcher's id before its first event. `denied` is the reason if the service has already refused the
+    /// request.
     fn create(
         &mut self,
         stream: StreamId,
@@ -227,7 +234,7 @@ impl Hub {
             created: true,
             ..WatchResponse::default()
         };
-        // The proxy never chooses an id.
+        // `etcd grpc-proxy` never chooses a watch id itself.
         let is_proxied =
             create.watch_id == 0 && state.client.is_proxy(create.prev_kv, create.progress_notify);
         let start = u64::try_from(create.start_revision)
@@ -239,7 +246,8 @@ impl Hub {
                 push(&send_queue, reply, false, permit);
                 self.register(stream, id, create, current);
             }
-            // The proxy would drop the refusal, and leave its clients waiting.
+            // The proxy would ignore an ordinary refusal, and leave its clients waiting. So report the
+            // watcher as created, and then cancel it in a form that the proxy passes on.
             Err(reason) if is_proxied && permissions::is_denial(&reason) => {
                 reply.watch_id = state.next_free_id();
                 let mut cancellation = WatchResponse {
@@ -261,6 +269,8 @@ impl Hub {
         }
     }
 
+    /// Adds a new watcher: as unsynced if it starts at or before the `current` revision, and as synced
+    /// otherwise.
     fn register(&mut self, stream: StreamId, id: i64, create: Admitted, current: u64) {
         let start = create.start_revision;
         let state = self.streams.get_mut(&stream).expect("just looked up");
@@ -300,7 +310,8 @@ impl Hub {
         }
     }
 
-    /// Removes a watcher and tells its client, with `reason` unless the client has asked for it.
+    /// Removes a watcher, and queues the response that tells its client. `reason` is empty if the client
+    /// asked for the cancellation.
     pub(super) fn cancel(
         &mut self,
         stream: StreamId,
@@ -344,7 +355,8 @@ impl Hub {
     }
 
     /// Responds to a progress request if the stream has watchers and all are synced and past their start
-    /// revision. Otherwise the request is dropped.
+    /// revision. Otherwise the request is dropped, as in etcd. The response promises that all events up to
+    /// its revision have been sent, which would be false for a watcher that is behind.
     fn progress(&mut self, stream: StreamId, present: Present) {
         let Some(state) = self.streams.get(&stream) else {
             return;
@@ -379,9 +391,9 @@ impl Hub {
         }
     }
 
-    /// Whether every event up to `next - 1` has been queued for the watcher, and `next - 1` is not before its
-    /// start revision. A watcher that a member has sent away may start at `next`, because its client chose
-    /// that revision only to resume it.
+    /// Whether a progress notification at `next - 1` is true for the watcher: every event up to there has
+    /// been queued, and that revision is not before the watcher's start. A watcher that has moved here from
+    /// another member may also start at `next`, because its client chose that revision only to resume it.
     pub(super) fn is_complete(&self, watcher: &Watcher) -> bool {
         match watcher.place {
             Place::Synced { floor } => {
@@ -436,7 +448,8 @@ impl Hub {
         match place {
             Place::Synced { .. } => self.synced.remove(&watcher.range, slot),
             Place::Unsynced { position, rank } => {
-                self.unsynced.remove(&(position, slot));
+                let was_listed = self.unsynced.remove(&(position, slot));
+                debug_assert!(was_listed, "an unsynced watcher was missing from its group");
                 self.schedule.leave(watcher.stream, slot, rank);
             }
             Place::Ended => {}
@@ -447,7 +460,8 @@ impl Hub {
 impl Drop for Hub {
     /// Ends all streams, so that none waits for a response forever.
     fn drop(&mut self) {
-        // In order: a simulated run must not hang on how a map is hashed.
+        // End the streams in the order of their ids, because a simulated run must not depend on the order of
+        // a hash map.
         let mut streams: Vec<_> = self.streams.iter().collect();
         streams.sort_unstable_by_key(|(id, _)| **id);
         for (_, stream) in streams {

@@ -6,10 +6,36 @@
 //!           history ──> readers ──> Hub (unsynced) ──┴─> SendQueue of each stream ──> gRPC
 //! ```
 //!
+//! A client opens a *stream*, and creates any number of *watchers* on it. The *event ring* holds the newest
+//! events in memory, and the *history* is all events since the last compaction. One task, the *hub*, matches
+//! events to watchers and fills each stream's bounded send queue.
+//!
 //! As in etcd, a watcher is *synced* when every event that the hub has read from the ring has been queued for
 //! it, and *unsynced* otherwise. A watcher becomes unsynced when it starts in the past, when its client reads
 //! too slowly, or when the hub misses part of the ring, as after a snapshot is installed. It then reads
 //! history until it has caught up. Apply never waits for a watcher.
+//!
+//! # Example: a watcher falls behind and catches up
+//!
+//! A synced watcher watches the key `a`. To keep the example short, its stream's queue holds 2 responses
+//! instead of 128.
+//!
+//! 1. Revisions 2 to 5 put `a`, while the client does not read. The hub queues revisions 2 and 3.
+//! 2. Revision 4 does not fit. The hub neither drops it nor buffers it: it only notes that the watcher is
+//!    unsynced at position 4. Revision 5 is not offered to the watcher at all, so a stalled client costs no
+//!    more memory than its queue.
+//! 3. The client reads the two responses. Now that the queue has drained, the watcher gets a *turn*: another
+//!    thread reads its events from position 4 on, and finds revisions 4 and 5 in the history.
+//! 4. Meanwhile revision 6 puts `a` again. Under steady writes, reads of history alone would never catch up.
+//! 5. The hub queues the result of the read, adds revision 6 from the ring, and marks the watcher as synced,
+//!    all in one step. No event can slip in between, and revision 7 is delivered directly again.
+//!
+//! If a compaction had passed revision 4 before step 3, the watcher would have been canceled with the compact
+//! revision, so that its client knows that it missed events.
+//!
+//! The test `a_watcher_falls_behind_and_catches_up` in `tests/example.rs` runs this example.
+//!
+//! # Files
 //!
 //! | file | role |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! Keeps every watcher within its user's permissions. etcd checks them only when a watcher is created.
 //!
-//! The task reads the permissions after the events and before it delivers them, so no event that follows a
-//! revocation in the log reaches the watcher.
+//! The hub's task reads the permissions after it has read new events and before it delivers them. So no event
+//! that follows a revocation in the log reaches the watcher.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use super::source::Present;
 /// The cancel reason. Source: etcd `rpctypes.ErrGRPCPermissionDenied`.
 const REASON_DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
-/// Whether auth is the cause of the cancel reason `reason`. Only such reasons are gRPC errors, as Go prints
-/// them.
+/// Whether the cancel reason `reason` is an auth error. Only those reasons have the form of a gRPC error as
+/// Go prints it.
 pub(crate) fn is_denial(reason: &str) -> bool {
     reason.starts_with("rpc error: ")
 }
@@ -24,15 +24,20 @@ pub(crate) fn is_denial(reason: &str) -> bool {
 /// Makes the `cancellation` of a watcher of `etcd grpc-proxy` reach the proxy's clients. `first_missing` is
 /// the first revision that the watcher has not received.
 ///
-/// The proxy serves all its clients from one stream, under the token of the first, so a denial also hits
-/// permitted ones. It drops a cancellation without a compact revision, which would leave them without events
-/// and without an error. And while one of them keeps the ended watcher, it attaches new watchers to it,
-/// unless its last header is ahead of them. A client cannot rely on that header, because etcd leaves its
-/// revision 0 in a compaction's response. Source: `watcher.send`, `watchBroadcast.add` and
-/// `watchBroadcasts.coalesce` in etcd's `server/proxy/grpcproxy`.
+/// The proxy serves all its clients from one stream, under the token of the first client, so a denial also
+/// affects permitted clients. They must get an error, or they would wait forever without events. Two
+/// properties of the proxy are in the way:
+///
+/// * It drops a cancellation that has no compact revision, so one is set.
+/// * While one of its clients keeps the canceled watcher, it attaches new clients to that watcher, unless the
+///   watcher's last header is ahead of them. So the header gets the highest revision. No client can rely on
+///   that field, because etcd leaves it 0 in the response for a compaction.
+///
+/// Source: `watcher.send`, `watchBroadcast.add` and `watchBroadcasts.coalesce` in etcd's
+/// `server/proxy/grpcproxy`.
 pub(super) fn pass_through_proxy(cancellation: &mut WatchResponse, first_missing: u64) {
     cancellation.compact_revision = first_missing.cast_signed();
-    // The proxy adds 1.
+    // The proxy adds 1 to the revision, which must not overflow.
     cancellation.header.get_or_insert_default().revision = i64::MAX - 1;
 }
 
@@ -58,8 +63,8 @@ impl Hub {
         }
         let mut denied = Vec::new();
         for (stream, state) in &self.streams {
-            // The hub may see neither the deletion of a user nor the time without permissions, if the name is
-            // taken again at once.
+            // If a user is deleted and the name is reused at once, the hub may never see the state in
+            // between. The new user must not inherit the watchers, so compare when the user was created.
             let user = state.actor.as_ref().and_then(|actor| self.auth.user(&actor.name));
             let is_another_user = user.is_some_and(|user| user.exists_since() > state.identified_at);
             let is_denied = |slot| {

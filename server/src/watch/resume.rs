@@ -1,8 +1,11 @@
-//! [`Resumption`]: what would happen to the watchers of a stream if it ended now, and etcd's Go client
-//! created them again.
+//! [`Resumption`]: what would happen to the watchers of a stream if the stream ended now, and etcd's Go client created them again on another member.
 //!
-//! That client resumes a watcher behind its last event or progress notification. Before the first of those,
-//! it resumes at the start revision, or else *at* the revision of the watcher's creation. Source:
+//! A member that cannot serve may end its watch streams, so that the clients fail over. It first uses this
+//! module to find out whether that is safe, because a resumed watcher could be canceled by a compaction, or
+//! get an event from before its creation.
+//!
+//! The Go client resumes a watcher after its last event or progress notification. If it has had neither, it
+//! resumes at the start revision or, without one, *at* the revision of the watcher's creation. Source:
 //! `serveSubstream` in etcd's `client/v3/watch.go`.
 
 use kelson_storage::store::event_ring::RingRead;
@@ -12,18 +15,18 @@ use super::source::{Present, Source};
 use super::stream::StreamId;
 use super::watchers::{Place, Watcher};
 
-/// Most events of one revision that are searched for a new watcher. A larger revision is assumed to concern
-/// it.
+/// Maximum number of events of one revision that are searched for a match with a new watcher. A larger
+/// revision is assumed to have a match.
 const SEARCHED_EVENTS_MAX: usize = 1024;
 
-/// The prospects of the watchers of one stream.
+/// The risks of resuming the watchers of one stream on another member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Resumption {
-    /// The oldest revision at which a watcher would resume; `None` without watchers. A compaction behind it
-    /// cancels that watcher.
+    /// The oldest revision at which a watcher would resume; `None` without watchers. A compaction beyond it
+    /// would cancel that watcher.
     pub(crate) oldest_revision: Option<u64>,
-    /// Whether a watcher would resume too far back for the event ring, or needs previous pairs, which the
-    /// ring lacks. A compaction that this member has missed could cancel it.
+    /// Whether a watcher would resume too far back for the event ring, or needs `prev_kv`, which the ring
+    /// does not have. A compaction that this member has missed could then cancel it.
     pub(crate) needs_database: bool,
     /// Whether a watcher still waits for past events.
     pub(crate) awaits_history: bool,
@@ -45,10 +48,11 @@ impl Hub {
         }
     }
 
-    /// Sends an early progress notification to each watcher of `stream` that has asked for those, and would
-    /// resume before revision `recent_from`. The watcher then resumes at the current revision.
+    /// Sends an early progress notification to each watcher of `stream` that requested such notifications,
+    /// and that would resume before revision `recent_from`. The watcher would then resume at the current
+    /// revision, which is safe from compaction.
     pub(crate) fn notify_old_watchers(&mut self, stream: StreamId, recent_from: u64, present: Present) {
-        // No notification can take a watcher beyond the current revision.
+        // A notification cannot move a watcher beyond the current revision, so it would not help.
         if recent_from >= self.next {
             return;
         }
@@ -65,7 +69,8 @@ impl Hub {
         }
     }
 
-    /// Returns the prospects of the watchers of `stream`. Revisions before `recent_from` count as old.
+    /// Returns the risks of resuming the watchers of `stream`. The other member's event ring is assumed to
+    /// hold the revisions from `recent_from` on.
     pub(crate) fn resumption(&self, stream: StreamId, recent_from: u64) -> Resumption {
         let slots = self
             .streams
@@ -97,7 +102,7 @@ fn resumes_before(watcher: &Watcher, revision: u64) -> bool {
 /// Whether `watcher` may have an event at exactly the revision at which it resumes.
 fn may_have_event(watcher: &Watcher, source: &impl Source) -> bool {
     let revision = watcher.resume_revision;
-    // That is the revision of an empty store.
+    // Revision 1 is that of an empty store, and has no events.
     if revision <= 1 {
         return false;
     }

@@ -1,28 +1,33 @@
 //! [`Schedule`]: the order in which unsynced watchers read history. It performs no I/O and reads no clock.
 //!
+//! An unsynced watcher is one that still needs past events. It reads them in *turns* of one batch each.
+//!
 //! The order is round-robin among streams, and among the watchers of one stream. It does not depend on how
-//! far behind a watcher is. A watcher that has been served goes to the back, and so does a new one, so no
-//! watcher is overtaken by more than one turn of each other.
+//! far behind a watcher is, so a watcher with a long backlog cannot starve the others. A watcher that has
+//! been served goes to the back, and so does a new one, so no watcher is overtaken by more than one turn of
+//! each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::stream::StreamId;
 use super::watchers::Slot;
 
-/// Maximum number of watchers that one read of history serves. Many watchers of quiet keys thus share the
-/// cost of changing threads.
+/// Maximum number of watchers that one read of history serves. Many watchers with few events thus share the
+/// cost of switching threads.
 const TURNS_MAX: usize = 64;
 
-/// A place in the order; lower goes first. No rank is given twice, so it also identifies one turn of one
-/// watcher.
+/// A place in the order; lower goes first. No rank is assigned twice, so a rank also identifies one turn of
+/// one watcher.
 pub(super) type Rank = u64;
 
 /// The watchers that wait for a turn.
 #[derive(Default)]
 pub(super) struct Schedule {
     lines: BTreeMap<StreamId, Line>,
-    /// The streams that have waiting watchers and are not known to be blocked, by rank.
+    /// The streams that have waiting watchers, by rank. A *blocked* stream, whose send queue is too full, is
+    /// left out.
     ready: BTreeSet<(Rank, StreamId)>,
+    /// The highest rank assigned so far.
     newest: Rank,
 }
 
@@ -90,9 +95,9 @@ impl Schedule {
         }
     }
 
-    /// Removes and returns the watchers for the next read, in order. It takes half of those that wait, so
-    /// that a concurrent read has work too. A stream that `is_blocked` is skipped until
-    /// [`Schedule::unblock`].
+    /// Removes and returns the watchers for the next read, in order. It takes only half of those that wait,
+    /// so that a concurrent read has work too. A stream for which `is_blocked` returns `true` is skipped
+    /// until [`Schedule::unblock`] is called for it.
     pub(super) fn take(&mut self, mut is_blocked: impl FnMut(StreamId) -> bool) -> Vec<(Slot, Rank)> {
         let (mut candidates, mut blocked) = (Vec::new(), Vec::new());
         for &(rank, stream) in &self.ready {

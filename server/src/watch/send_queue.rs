@@ -1,8 +1,11 @@
 //! [`SendQueue`]: the bounded response queue between the hub and one client stream.
 //!
 //! The hub pushes and the stream pops; neither waits for the other. If the queue is full, the hub marks the
-//! watcher unsynced and requests a notification for when it has drained. Control responses (created,
-//! canceled) always fit: each holds the permit of its request, and a stream has a fixed number of permits.
+//! watcher as unsynced, and asks to be notified when the queue has drained.
+//!
+//! The responses to a client's requests (created, canceled) must never be dropped, so they are queued even if
+//! the queue is full. They are bounded in another way: each request takes one of the stream's few *permits*,
+//! which is released only when its response leaves the queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -52,10 +55,12 @@ pub(crate) struct SendQueue {
 #[derive(Default)]
 struct Inner {
     queue: VecDeque<Queued>,
-    /// Responses in the queue that carry no permit.
+    /// The number of queued responses that count towards `responses_max`, which are those without a permit.
     counted: usize,
     bytes: usize,
+    /// The waker of the stream, if it is waiting for a response.
     reader: Option<Waker>,
+    /// Whether the hub has asked to be notified when the queue has drained.
     hub_waits: bool,
     ended: bool,
 }
@@ -129,8 +134,8 @@ impl SendQueue {
         }
     }
 
-    /// Requests a notification for the hub once the queue is at most half full. Returns false if it already
-    /// is.
+    /// If the queue is more than half full, requests a notification for the hub once it has drained to that
+    /// level, and returns `true`. Otherwise it returns `false`.
     pub(crate) fn wait_for_capacity(&self) -> bool {
         let mut inner = self.inner.lock();
         inner.hub_waits = !self.has_drained(&inner);
@@ -152,6 +157,10 @@ impl SendQueue {
         };
         inner.counted -= usize::from(queued.permit.is_none());
         inner.bytes -= queued.bytes;
+        debug_assert!(
+            !inner.queue.is_empty() || (inner.counted, inner.bytes) == (0, 0),
+            "an empty queue counts as partly full"
+        );
         self.pending_events.add(-queued.events());
         let notify_hub = inner.hub_waits && self.has_drained(&inner);
         inner.hub_waits &= !notify_hub;

@@ -1,4 +1,7 @@
 //! [`SlowWatcher`]: a description of an unsynced watcher, for the status page.
+//!
+//! A watcher is unsynced while it still needs past events, because it started in the past or its client reads
+//! too slowly.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +24,8 @@ pub(crate) struct SlowWatcher {
     pub(crate) key: Bytes,
     /// Its `range_end`, as in a create request.
     pub(crate) range_end: Bytes,
-    /// Number of revisions that it has yet to be matched against.
+    /// The number of revisions that the watcher has yet to catch up on, including those without an event for
+    /// it.
     pub(crate) revisions_behind: u64,
     /// Whether its stream's send queue is full, because the client does not read fast enough.
     pub(crate) is_blocked: bool,

@@ -1,4 +1,4 @@
-//! [`Source`]: all that watches read from the store.
+//! [`Source`]: everything that the watch hub reads from the store. It is a trait so that tests can replace the store by a model.
 
 use std::sync::Arc;
 

@@ -1,4 +1,9 @@
 //! A client's watch stream as the gRPC service uses it: [`WatchRequests`] in, [`WatchResponses`] out.
+//!
+//! Both halves only exchange messages with the hub, the task that owns all watchers. Requests go through a
+//! channel, and responses come back through the stream's [`SendQueue`]. Each request takes a permit that is
+//! released when its response is dequeued, so a client that sends requests without reading cannot make the
+//! member buffer without limit.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -47,8 +52,8 @@ pub(crate) enum Message {
 pub(crate) enum Request {
     /// A request as the client sent it.
     Client(WatchRequest),
-    /// A create request of this user, or of an anonymous caller. The stream's other watchers belong to it
-    /// from now on too.
+    /// A create request from this user, or from an anonymous caller. From now on the stream's other watchers
+    /// also have this user's permissions.
     CreateAs(Option<Arc<str>>, WatchCreateRequest),
     /// A create request that the service denies, and the cancel reason to return.
     Denied(WatchCreateRequest, String),
@@ -89,7 +94,7 @@ impl WatchStream {
             requests: WatchRequests {
                 id,
                 hub: hub.clone(),
-                places: Arc::new(Semaphore::new(STREAM_REQUESTS_MAX)),
+                permits: Arc::new(Semaphore::new(STREAM_REQUESTS_MAX)),
             },
             responses: WatchResponses {
                 id,
@@ -124,7 +129,7 @@ impl WatchStream {
 pub struct WatchRequests {
     id: StreamId,
     hub: mpsc::UnboundedSender<Message>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl WatchRequests {
@@ -136,12 +141,12 @@ impl WatchRequests {
     /// Sends `request` to the hub without waiting. Returns [`WatchRequestError::Full`] if 16 requests are
     /// pending.
     pub fn try_request(&self, request: WatchRequest) -> Result<(), WatchRequestError> {
-        let place = match self.places.clone().try_acquire_owned() {
-            Ok(place) => place,
+        let permit = match self.permits.clone().try_acquire_owned() {
+            Ok(permit) => permit,
             Err(TryAcquireError::NoPermits) => return Err(WatchRequestError::Full),
             Err(TryAcquireError::Closed) => return Err(WatchRequestError::Stopped),
         };
-        self.send_with(Request::Client(request), place)
+        self.send_with(Request::Client(request), permit)
     }
 
     /// Sends a create request on behalf of `user`. The hub cancels the stream's watchers when that user may
@@ -167,10 +172,10 @@ impl WatchRequests {
         self.send(Request::Denied(request, reason.into())).await
     }
 
-    /// Records that a watcher of the stream with one of these start revisions may continue one that a member
-    /// has sent away.
+    /// Tells the hub that a watcher of this stream with a start revision in `starts` has probably moved here,
+    /// because a member that could not serve ended its previous stream.
     pub(crate) fn expect_moved(&self, starts: RangeInclusive<u64>) {
-        // A stopped hub ends the stream.
+        // The send fails only if the hub has stopped, which ends the stream anyway.
         let _ = self.hub.send(Message::ExpectMoved(self.id, starts));
     }
 
@@ -184,13 +189,13 @@ impl WatchRequests {
     }
 
     async fn send(&self, request: Request) -> Result<(), WatchRequestError> {
-        let place = self.places.clone().acquire_owned().await;
-        let place = place.map_err(|_closed| WatchRequestError::Stopped)?;
-        self.send_with(request, place)
+        let permit = self.permits.clone().acquire_owned().await;
+        let permit = permit.map_err(|_closed| WatchRequestError::Stopped)?;
+        self.send_with(request, permit)
     }
 
-    fn send_with(&self, request: Request, place: OwnedSemaphorePermit) -> Result<(), WatchRequestError> {
-        let message = Message::Request(self.id, request, place);
+    fn send_with(&self, request: Request, permit: OwnedSemaphorePermit) -> Result<(), WatchRequestError> {
+        let message = Message::Request(self.id, request, permit);
         self.hub.send(message).map_err(|_gone| WatchRequestError::Stopped)
     }
 }
@@ -215,7 +220,7 @@ impl Stream for WatchResponses {
         }
         let taken = ready!(self.send_queue.poll_take(context.waker()));
         if taken.notify_hub {
-            // A hub that is gone has no use for room.
+            // The send fails only if the hub has stopped.
             let _ = self.hub.send(Message::Drained(self.id));
         }
         let Some(queued) = taken.queued else {
@@ -231,7 +236,7 @@ impl Stream for WatchResponses {
 
 impl Drop for WatchResponses {
     fn drop(&mut self) {
-        // A hub that is gone has forgotten the stream already.
+        // The send fails only if the hub has stopped, and its watchers are gone then.
         let _ = self.hub.send(Message::Close(self.id));
     }
 }

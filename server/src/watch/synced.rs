@@ -1,4 +1,9 @@
-//! Delivery to synced watchers: events from the ring, in one response per revision and watcher.
+//! Delivery to synced watchers, which are those that have received all earlier events.
+//!
+//! The hub reads each new revision from the event ring, finds the watchers of each event, and queues one
+//! response per revision and watcher. A revision is never split over responses, so a client sees all changes
+//! of a transaction together. A watcher that cannot take a revision becomes unsynced, and `unsynced.rs` takes
+//! over.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::WatchResponse;
@@ -23,10 +28,15 @@ impl Hub {
         past: &impl Past,
     ) -> Result<(), Fault> {
         assert_eq!(batch.revision, self.next, "the ring skipped a revision");
+        debug_assert!(
+            self.selected.is_empty(),
+            "events of an earlier revision would be sent again"
+        );
         self.select_synced(batch, past)
             .inspect_err(|_| self.selected.clear())?;
         self.next += 1;
         let mut selected = std::mem::take(&mut self.selected);
+        // The sort is stable, so each watcher's events stay in their order.
         selected.sort_by_key(|one| one.watcher);
         for of_one in selected.chunk_by(|a, b| a.watcher == b.watcher) {
             self.deliver_synced(of_one, batch.revision, present);
@@ -36,7 +46,8 @@ impl Hub {
         Ok(())
     }
 
-    /// Returns the revisions of the previous records that the synced watchers of `events` ask for.
+    /// Returns the revisions of the records that are needed as `prev_kv` to deliver `events` to the synced
+    /// watchers, so that the caller can prefetch them.
     pub(crate) fn wanted_previous<'e>(&mut self, events: impl Iterator<Item = &'e Event>) -> Vec<Revision> {
         let wanted = events.filter(|event| {
             self.synced.matches(&event.key, &mut self.matched);
@@ -45,6 +56,9 @@ impl Hub {
         wanted.filter_map(|event| event.previous).collect()
     }
 
+    /// Fills `selected` with an encoded event for each pair of an event of `batch` and a synced watcher that
+    /// wants it. Nothing is queued yet, so a failed read of `prev_kv` leaves no watcher with half of a
+    /// revision.
     fn select_synced(&mut self, batch: &EventBatch, past: &impl Past) -> Result<(), Fault> {
         for event in &batch.events {
             self.synced.matches(&event.key, &mut self.matched);
@@ -63,6 +77,8 @@ impl Hub {
         Ok(())
     }
 
+    /// Queues `events`, which are all of one watcher's events of `revision`. If the queue is full, the
+    /// watcher becomes unsynced at that revision.
     fn deliver_synced(&mut self, events: &[Selected], revision: u64, present: Present) {
         let slot = events[0].watcher;
         let mut missed_from = revision;
@@ -103,7 +119,8 @@ impl Hub {
         kelson_storage::fail_point!("beforeSendWatchResponse");
         watcher.quiet = false;
         watcher.resume_revision = match watcher.place {
-            // The header of a response from history may be later than its last event.
+            // The header of a response from history may be later than its last event, so it does not tell
+            // where the client would resume.
             Place::Unsynced { position, .. } => position,
             Place::Synced { .. } | Place::Ended => header_revision + 1,
         };
@@ -118,7 +135,8 @@ impl Hub {
         true
     }
 
-    /// Skips the revisions up to `present` if there is no watcher. Returns whether it did.
+    /// If there is no watcher at all, advances the hub to `present` without reading the ring. Returns whether
+    /// it did.
     pub(crate) fn skip_unwatched(&mut self, present: Present) -> bool {
         let is_unwatched = self.watcher_count() == 0;
         if is_unwatched {

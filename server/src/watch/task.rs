@@ -1,7 +1,9 @@
-//! [`HubTask`]: the task that owns the hub. It wakes when apply advances, when a stream sends a message, when
-//! a read of history ends, or when a progress notification is due. It works in bounded slices so that it
-//! never blocks the runtime for long. A revision is never split, so a large one is handled on the blocking
-//! pool. So is a slice whose `prev_kv` needs the disk.
+//! [`HubTask`]: the task that owns the [`Hub`], the state machine behind all watch streams.
+//!
+//! The task wakes when apply advances, when a stream sends a message, when a read of history ends, or when a
+//! progress notification is due. It works in bounded slices so that it never blocks the runtime for long. A
+//! revision is never split, so a large one is handled on the blocking pool. So is a slice whose `prev_kv`
+//! needs the disk.
 //!
 //! The task reads no history itself. That happens on the blocking pool, so catching up does not delay synced
 //! watchers. Only a watcher's last few events come from the ring, and are encoded here as those of a synced
@@ -99,7 +101,7 @@ pub(crate) struct HubTask<S> {
     history: Arc<HistoryReader>,
     /// The reads of history in flight; at most [`READS_MAX`].
     reads: FuturesUnordered<BoxFuture<'static, Read>>,
-    /// A read that has ended while the task waited.
+    /// The result of a read that ended while the task was waiting, until the next slice handles it.
     ended_read: Option<Read>,
     /// Revisions read from the ring but not yet delivered; bounded by the ring's capacity.
     pending: VecDeque<Arc<EventBatch>>,
@@ -168,14 +170,15 @@ impl<S: Source> HubTask<S> {
 
     /// Does one bounded slice of each kind of work. Returns whether work remains.
     async fn work(mut self) -> Result<(Self, bool), Fault> {
-        // In this order, a progress notification covers the writes that its client saw complete before it
-        // asked.
+        // Take the messages before reading the ring, and handle them after delivering it. The response to a
+        // progress request then covers the writes that its client saw complete before it asked.
         self.take_messages();
         self.take_ring();
         self.enforce_permissions();
         let events = self.pending.front().map_or(0, |batch| batch.events.len());
         let is_large = events > LARGE_REVISION_EVENTS;
         if is_large || !self.deliver_if_cached()? {
+            // The whole task moves to the blocking pool and back, so the hub still has a single owner.
             let deliver = move || {
                 if !is_large || !self.deliver_if_cached()? {
                     self.prefetch_pending()?;
@@ -197,13 +200,15 @@ impl<S: Source> HubTask<S> {
         Ok((self, busy))
     }
 
-    /// Must run between reading events and delivering them.
+    /// Cancels the watchers that have lost their permission. It must run between reading events and
+    /// delivering them, so that no event that follows a revocation is delivered.
     fn enforce_permissions(&mut self) {
         if let Some(auth) = self.source.auth() {
             self.hub.enforce(auth, || self.source.present());
         }
     }
 
+    /// Fetches the new revisions from the event ring, once those of the previous call are all delivered.
     fn take_ring(&mut self) {
         if !self.pending.is_empty() {
             return;
@@ -231,8 +236,8 @@ impl<S: Source> HubTask<S> {
         budget::without_waiting(|| self.deliver_pending()).map_or(Ok(false), |result| result.map(|()| true))
     }
 
-    /// Reads the previous records of the next slice concurrently. Delivery would wait for the disk once for
-    /// each.
+    /// Loads the records that the next slice needs for `prev_kv`, concurrently. Delivery would otherwise wait
+    /// for the disk once per record.
     fn prefetch_pending(&mut self) -> Result<(), Fault> {
         let first = self.pending.front().map_or(0, |batch| batch.events.len());
         let events = self.pending.iter().flat_map(|batch| &batch.events);
@@ -350,7 +355,7 @@ impl<S: Source> HubTask<S> {
     }
 }
 
-/// Waits for `work` on the blocking pool, and passes a panic on.
+/// Waits for `work`, which runs on the blocking pool, and propagates its panic if it has one.
 async fn output_of<T>(work: impl Future<Output = Result<T, JoinError>>) -> T {
     match work.await {
         Ok(output) => output,

@@ -1,9 +1,12 @@
-//! The hub's part in catching up: it hands out the turns of unsynced watchers, and queues what has been read
-//! for them.
+//! Catching up: the hub's side of serving unsynced watchers, which are those that still need past events.
 //!
-//! `schedule.rs` decides whose turn it is, and `history.rs` reads on another thread. Writes continue during a
-//! read, so a watcher would never reach the present by reads alone. The hub therefore takes the last few
-//! revisions from the event ring, and marks the watcher as synced in the same step.
+//! An unsynced watcher gets *turns*, in each of which one batch of its past events is read. `schedule.rs`
+//! decides whose turn it is, `history.rs` reads on another thread, and this file starts the turns and queues
+//! their results.
+//!
+//! Writes continue during a read, so a watcher would never reach the present by reads alone. After the last
+//! batch, the hub therefore takes the remaining revisions from the event ring, and marks the watcher as
+//! synced in the same step. [The parent module](super) has an example.
 
 use kelson_proto::etcdserverpb::WatchResponse;
 use kelson_storage::error::Fault;
@@ -17,7 +20,7 @@ use super::stream::StreamId;
 use super::watchers::{Place, Slot};
 
 /// Maximum number of the ring's events, of all keys, that the hub looks through for one watcher. A watcher
-/// that lacks more takes another turn.
+/// that is further behind takes another turn.
 const RECENT_EVENTS_MAX: usize = 4096;
 
 /// Bytes of the ring's events that the hub encodes for all watchers of one read together. It bounds the delay
@@ -50,7 +53,8 @@ impl Hub {
     /// Returns the turns for one read of history; none if no watcher can be served. These watchers get no
     /// other turn until the result has been passed to [`Hub::finish_turns`].
     pub(crate) fn begin_turns(&mut self) -> Vec<Turn> {
-        // A stream whose queue is more than half full reports when it has drained.
+        // Skip a stream whose queue is more than half full, because the result might not fit. That stream
+        // notifies the hub when it has drained.
         let streams = &self.streams;
         let taken = (self.schedule).take(|stream| streams[&stream].send_queue.wait_for_capacity());
         let turn = |(slot, rank)| {
@@ -80,7 +84,8 @@ impl Hub {
         turns: Vec<FinishedTurn>,
         source: &impl Source,
     ) -> Result<(), Fault> {
-        // Events of the ring up to this revision are delivered too. So the permissions are read after it.
+        // The ring's events up to `present` are delivered below. Read the permissions after `present`, so
+        // that a revocation that precedes any of those events is enforced first.
         let present = source.present();
         if let Some(auth) = source.auth() {
             self.enforce(auth, || present);
@@ -120,6 +125,8 @@ impl Hub {
                     self.schedule.served(stream);
                     self.advance(turn.slot, responses, next, present);
                 }
+                // The turn was not served, or the queue has filled up meanwhile. The watcher keeps its
+                // position and its place in the schedule, and the events are read again later.
                 _ => self.schedule.put_back(stream, turn.slot, turn.rank),
             }
         }
@@ -129,9 +136,9 @@ impl Hub {
     /// Queues `responses`, which hold a watcher's events below revision `next`, as far as they fit. The
     /// watcher is then synced, or waits for another turn.
     ///
-    /// A response's header has the last revision up to which the watcher then has all of its events. The
-    /// store's revision would make a client skip events if it resumes behind the header, as Node's `etcd3`
-    /// does.
+    /// The header of each response has the last revision up to which the watcher then has all of its events.
+    /// The store's revision would be wrong: a client that resumes after the header's revision, as Node's
+    /// `etcd3` does, would skip events.
     fn advance(&mut self, slot: Slot, responses: Vec<Response>, next: u64, present: Present) {
         let current = self.current(present);
         let mut position = next;
@@ -143,9 +150,14 @@ impl Hub {
                 break;
             }
         }
+        debug_assert!(
+            matches!(self.watchers.at(slot).place, Place::Unsynced { position: old, .. } if old <= position),
+            "a watcher would get events again from revision {position}"
+        );
         self.leave_groups(slot);
-        // The watcher's creation has reported a revision up to `current`. A watcher that became synced any
-        // earlier could get a progress notification below that revision.
+        // The watcher is synced only once it is beyond `current`, not merely beyond the hub's `next`. The
+        // response to its creation may have reported `current`, and a later progress notification must not
+        // report less.
         if position > current {
             self.mark_synced(slot, position);
         } else {
@@ -153,7 +165,8 @@ impl Hub {
         }
     }
 
-    /// Ends a watcher that needs revisions below `compacted`.
+    /// Cancels a watcher that needs revisions below `compacted`. It keeps its id until the client cancels it
+    /// too.
     fn end_compacted(&mut self, slot: Slot, compacted: u64, present: Present) {
         kelson_storage::cover!("watch_compacted");
         self.leave_groups(slot);

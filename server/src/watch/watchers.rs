@@ -1,4 +1,7 @@
 //! [`Watcher`], and the [`WatcherSlab`] that stores all watchers of the hub in reusable slots.
+//!
+//! The hub's indexes and queues refer to a watcher by its slot number, which is smaller and cheaper than a
+//! shared pointer.
 
 use bytes::Bytes;
 use kelson_storage::store::outcome::EventKind;
@@ -29,13 +32,14 @@ pub(crate) struct Watcher {
     pub(crate) progress_notify: bool,
     /// Whether the watcher has received no event since the last progress tick.
     pub(crate) quiet: bool,
-    /// A revision at or before the one from which etcd's Go client would resume the watcher, after all queued
-    /// responses.
+    /// The revision from which etcd's Go client would resume the watcher once it has read all queued
+    /// responses, or an earlier one.
     pub(crate) resume_revision: u64,
-    /// The revision of the watcher's creation, if resuming there could deliver an event that preceded the
-    /// watcher.
+    /// The revision at which the watcher was created, if that revision may have an event for it. A client
+    /// that resumed there would get an event from before the watcher existed.
     pub(crate) replays_at: Option<u64>,
-    /// Whether the watcher may continue one whose stream a member has ended.
+    /// Whether the watcher may have moved here, because a member that could not serve ended its previous
+    /// stream.
     pub(crate) has_moved: bool,
     /// The watcher's delivery state.
     pub(crate) place: Place,

@@ -1,5 +1,8 @@
-//! [`Admission`]: identifies the caller of one call, holds it against the call's row of the policy, and keeps
-//! its line of the audit log.
+//! [`Admission`]: authentication and authorization of one gRPC call, and its line in the audit log.
+//!
+//! The [`policy`] table has one row per RPC, with the [`Requirement`] that its caller must meet, such as
+//! being a known user or being root. Permissions on keys are not checked here. They are checked where the
+//! data is read or changed, so that they cannot change in between.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -20,16 +23,16 @@ use crate::security::auth::{Credentials, Identity, Peer};
 
 /// The auth state of one call.
 pub(super) struct Admission {
-    /// The path in the policy's row.
+    /// The call's gRPC path.
     pub rpc: &'static str,
     requirement: Requirement,
     peer: Option<Arc<Peer>>,
     audit: Option<Box<Entry>>,
-    /// Set once the call is admitted.
+    /// The client's account for fair queuing. It is set once the call is admitted.
     pub flow: Flow,
     /// The span of the call, or of its operation once the request is known.
     pub span: Span,
-    /// The size of its request, once that is known.
+    /// The size of the call's request in bytes, once that is known.
     pub request_bytes: usize,
 }
 
@@ -38,7 +41,7 @@ impl Admission {
     pub(crate) fn begin(context: &ServiceContext, path: &str, peer: Option<Arc<Peer>>) -> Option<Self> {
         let (rpc, requirement) = policy::row(path)?;
         let log = context.shared.authenticator.audit.as_ref();
-        // The messages of a stream have lines of their own.
+        // Each message of such a stream gets its own audit line, so the call itself gets none.
         let log = if requirement == Requirement::EachMessage {
             None
         } else {
@@ -60,7 +63,7 @@ impl Admission {
         self.peer.as_deref().map(Peer::connection)
     }
 
-    /// Tells the audit log and the trace what `request` names.
+    /// Adds what `request` refers to, such as its keys, to the audit line and the trace.
     pub(crate) fn describe(&mut self, request: &dyn Any) {
         self.span = self.span.operation(self.rpc, request);
         if let Some(entry) = &mut self.audit {
@@ -75,8 +78,8 @@ impl Admission {
         }
     }
 
-    /// Checks the caller, and replaces `context` with one that acts for it. The call has `arrived` at that
-    /// time, and gets `treatment` while this member is unable to serve.
+    /// Identifies and checks the caller, and replaces `context` with one that acts for that caller. `arrived`
+    /// is when the call arrived, and `treatment` is how it is handled while this member is unable to serve.
     pub(crate) async fn admit(
         &mut self,
         context: &mut Arc<ServiceContext>,
@@ -86,10 +89,12 @@ impl Admission {
     ) -> Result<(), ClientError> {
         let mut caller = self.identify(context, headers).await?;
         if caller.credentials.is_none() {
-            // A router may have been given a context that acts for a user.
+            // A router that is used inside the process may have been given a context that already acts for a
+            // user.
             caller.actor = caller.actor.or_else(|| context.actor().cloned());
         }
-        // A stream names its caller with each message, and takes nothing that is shared fairly.
+        // `credentials` is set only for a stream, whose caller is identified again for each message. Streams
+        // are not subject to fair queuing.
         if let (Some(connection), None) = (self.connection(), &caller.credentials) {
             let user = caller.actor.as_ref().map(|actor| &actor.name);
             caller.flow = context.shared.fairness.flow(connection, user);
@@ -98,6 +103,8 @@ impl Admission {
         (caller.span, caller.arrived) = (self.span.clone(), Some(arrived));
         caller.request_bytes = self.request_bytes;
         caller.failover_wait = treatment.barrier_wait(context, headers, self.peer.as_deref());
+        // A new context costs an allocation, so the shared one is kept if the caller needs nothing of its
+        // own.
         if caller.actor.is_some()
             || caller.failover_wait.is_some()
             || caller.credentials.is_some()
@@ -110,6 +117,8 @@ impl Admission {
         Ok(())
     }
 
+    /// Determines who the caller is, and checks the call's [`Requirement`]. It skips that work if nothing
+    /// needs the caller's identity.
     async fn identify(
         &mut self,
         context: &ServiceContext,
@@ -120,12 +129,13 @@ impl Admission {
             Requirement::Public => return Ok(Caller::default()),
             Requirement::EachMessage => {
                 let mut credentials = Credentials::of(headers, self.peer.clone());
-                // A renewal gives access to nothing new, and a lease may expire before its client has logged
-                // in again.
+                // A keep-alive stream stays identified even if the key that signed its token is replaced
+                // later. A renewal gives access to nothing new, and the lease could expire before its client
+                // has logged in again.
                 if self.rpc == "/etcdserverpb.Lease/LeaseKeepAlive" && Credentials::has_token(headers) {
                     credentials = credentials.outlasting_key();
                     let (auth, level) = context.reader().auth_and_level();
-                    // Each message gets its own verdict.
+                    // The result is ignored here, because each message is checked by itself.
                     drop(context.shared.authenticator.identify(&auth, level, &credentials));
                 }
                 return Ok(Caller {
@@ -138,7 +148,7 @@ impl Admission {
             _ if self.audit.is_some()
                 || context.reader().is_auth_enabled()
                 || Credentials::has_token(headers) => {}
-            // The archive records the name in a certificate.
+            // The archive records who made each change, and takes that name from the client certificate.
             _ if context.reader().has_timeline()
                 && self.peer.as_deref().and_then(Peer::common_name).is_some() => {}
             _ => return Ok(Caller::default()),
@@ -167,6 +177,7 @@ impl Admission {
     }
 }
 
+/// Checks whether `identity` meets `requirement`.
 fn decide(requirement: Requirement, auth: &Auth, identity: &Identity) -> Result<(), ClientError> {
     let actor = identity.actor.as_ref();
     match requirement {

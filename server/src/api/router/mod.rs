@@ -1,10 +1,13 @@
 //! [`Router`]: dispatches a gRPC request to its handler in [`crate::api::services`] and encodes the result.
 //!
-//! Every call passes the checks of `precheck.rs`, `admission.rs` and `failover.rs` first. Put, Range and Txn,
-//! the most frequent calls, are matched first and their futures are stored inline; the others share one boxed
-//! future. When a client resets its stream, the call's future is dropped, which cancels its work. `routes.rs`
-//! applies the same admission to the plain HTTP routes that take credentials. `goaway.rs` decides when a
-//! whole connection is sent elsewhere.
+//! Every call first passes three checks: whether this member serves such a call (`precheck.rs`), who the
+//! caller is and whether it is allowed (`admission.rs`), and whether the client should be sent to another
+//! member (`failover.rs`).
+//!
+//! Put, Range and Txn, the most frequent calls, are matched first and their futures are stored inline; the
+//! others share one boxed future. When a client resets its stream, the call's future is dropped, which
+//! cancels its work. `routes.rs` applies the same admission to the plain HTTP routes that take credentials.
+//! `goaway.rs` decides when a whole connection is sent to another member.
 
 mod admission;
 mod failover;
@@ -95,14 +98,15 @@ where
     }
 }
 
-/// The body of any request. With a type parameter, every handler would be compiled once for each kind of
-/// caller.
+/// The body of any request. It is boxed because, with a type parameter, every handler would be compiled once
+/// for each kind of body.
 type RequestBody = UnsyncBoxBody<Bytes, ()>;
 
 /// One call on its way to its handler.
 struct Call<'a> {
     context: Arc<ServiceContext>,
     headers: HeaderMap,
+    /// How the call is treated while this member is unable to serve.
     treatment: Treatment,
     messages: Messages<RequestBody>,
     admission: &'a mut Admission,
@@ -126,7 +130,8 @@ impl Call<'_> {
         Ok(wire)
     }
 
-    /// Lets the call reach its handler, with a context that acts for the caller, or says why not.
+    /// Runs the checks that precede the handler, and replaces `context` with one that acts for the caller.
+    /// `learner` says whether a learner serves this call.
     async fn admit(&mut self, learner: Learner) -> Result<(), ClientError> {
         match precheck::admit(&self.context, &self.headers, learner) {
             Err(ClientError::NoLeader) if self.treatment.excuses_missing_leader(&self.context) => {}
@@ -138,6 +143,8 @@ impl Call<'_> {
         self.context.flow().add_load(CALL_COST_BYTES);
         self.timer.user = self.context.actor().map(|actor| actor.name.clone());
         if self.treatment == Treatment::Write {
+            // A write is held back here, before it is proposed. Only until then can the client safely be told
+            // to retry on another member.
             self.context.hold_write().await?;
         }
         Ok(())
@@ -146,6 +153,7 @@ impl Call<'_> {
 
 type Answer = Result<http::Response<ReplyBody>, ClientError>;
 
+/// Serves one call, and records it in the metrics, the trace and the audit log.
 async fn answer(
     context: Arc<ServiceContext>,
     request: http::Request<RequestBody>,
@@ -194,7 +202,7 @@ async fn answer(
     }
     span.answered(answer.as_ref().err());
     admission.finish(answer.as_ref().err());
-    // Streams have only been opened here, whatever they do later.
+    // For a streaming call, this records only the opening of the stream.
     timer.outcome = match &answer {
         Ok(response) => Ok(response.body().message_bytes()),
         Err(error) => Err(error.clone()),
@@ -211,7 +219,7 @@ async fn answer(
     }
 }
 
-/// Unary: decodes the request, runs the prechecks, calls the handler and encodes the response.
+/// Serves a unary call: decodes the request, runs the checks, calls the handler and encodes the response.
 macro_rules! unary {
     ($call:ident, $handler:path) => {
         unary!($call, $handler, |_| Learner::Refuses)
@@ -223,7 +231,7 @@ macro_rules! unary {
     }};
 }
 
-/// Unary, for a handler that takes its response's memory from the budget itself.
+/// Like `unary!`, for a handler that reserves the memory of its response itself.
 macro_rules! budgeted {
     ($call:ident, $handler:path) => {{
         let request = $call.request().await?;
@@ -232,7 +240,8 @@ macro_rules! budgeted {
     }};
 }
 
-/// Unary, for a handler without side effects whose response can be large: see [`repeat_until_reserved`].
+/// Like `unary!`, for a handler without side effects whose response can be large. See
+/// [`repeat_until_reserved`].
 macro_rules! repeatable {
     ($call:ident, $handler:path) => {{
         let request = $call.request().await?;
@@ -242,7 +251,7 @@ macro_rules! repeatable {
     }};
 }
 
-/// Server stream: as unary, and the handler answers with a stream.
+/// Like `unary!`, for a handler that returns a stream of responses.
 macro_rules! server_stream {
     ($call:ident, $handler:path) => {{
         let request = $call.request().await?;
@@ -411,7 +420,7 @@ where
             return Reply::Whole(message, reservation).into_response().await;
         }
         drop(message);
-        // With a margin, so that a response that keeps growing is not repeated forever.
+        // Reserve a little more, so that a response that keeps growing is not repeated forever.
         reserved = context.reserve(bytes + bytes / 8).await?;
     }
 }
@@ -420,8 +429,9 @@ fn learner_rule<M>(request: &M, rule: impl FnOnce(&M) -> Learner) -> Learner {
     rule(request)
 }
 
-/// Reads a transaction and admits its call. It is the one message that may hold itself, and the one whose
-/// decoding can take long, so its operations are counted first.
+/// Reads a transaction and admits its call. Transactions can be nested, so one message can hold a great many
+/// operations and take long to decode. The operations of a large message are therefore counted first, and it
+/// is decoded on the blocking pool if there are many.
 async fn admit_txn(call: &mut Call<'_>) -> Result<TxnRequest, ClientError> {
     let wire = call.encoded_request().await?;
     let operations = match wire.len() {
@@ -434,7 +444,7 @@ async fn admit_txn(call: &mut Call<'_>) -> Result<TxnRequest, ClientError> {
         call.admit(Learner::Refuses).await?;
         return Ok(request);
     }
-    // The log of slow requests would decode it.
+    // Drop the saved request, because the log of slow requests would decode it on this thread.
     call.timer.request = None;
     call.admit(Learner::Refuses).await?;
     operations.ok_or(ClientError::TooManyOps)?;
@@ -444,8 +454,8 @@ async fn admit_txn(call: &mut Call<'_>) -> Result<TxnRequest, ClientError> {
     Ok(request)
 }
 
-/// The protobuf decoder gives up on what is nested deeper than 51 transactions. That is well-formed input, so
-/// it is answered as what it is.
+/// Decodes a transaction. The protobuf decoder fails on more than 51 levels of nested transactions. Such a
+/// request is well-formed, so it gets the error that applies to its content instead of a decoding error.
 fn decode_txn(wire: &Bytes) -> Result<TxnRequest, ClientError> {
     TxnRequest::decode(wire.clone()).map_err(|_| kv::explain_undecodable_txn(wire))
 }
@@ -463,7 +473,7 @@ fn is_grpc(headers: &HeaderMap) -> bool {
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// For what is no gRPC request at all.
+/// Returns an empty HTTP response, for a request that is not gRPC at all.
 fn plain(status: StatusCode) -> http::Response<ReplyBody> {
     let mut response = http::Response::new(ReplyBody::empty());
     *response.status_mut() = status;

@@ -4,8 +4,8 @@
 //! * The *cost* of a write estimates the work of replicating and applying it. Its unit is bytes: those of the
 //!   write's keys and values, plus a fixed amount for each operation and for each key that apply must visit.
 //! * The *window* is the total cost that may be proposed and not yet applied. Raft's own pipeline is first
-//!   in, first out, so the window keeps that short, and the waiting happens where a small write can pass a
-//!   flood.
+//!   in, first out, so a small write would wait there behind a flood from another client. The window keeps
+//!   that pipeline short, and moves the waiting to this queue, where the small write can go first.
 //! * A *permit* is one write's share of the window. The write holds it from its admission until it is applied
 //!   or has failed.
 //! * A *flow* is the requests of one client connection. Requests that the member makes itself have none, and
@@ -26,18 +26,18 @@ use crate::rpc::fairness::{CALL_COST_BYTES, Patience, Permit, Window};
 /// The cost of an operation, and of each key that apply visits for it, in bytes.
 const KEY_COST_BYTES: u64 = 256;
 
-/// The most keys that count for a read within a transaction. Apply leaves the rest of a long one to the
-/// responding member.
+/// Maximum number of keys that count for a range read within a transaction. Apply does not read a large range
+/// itself, but leaves that to the member that responds.
 const READ_KEYS_MAX: u64 = 32;
 
-/// The most keys that count for one write. Later writes may pass a waiting one by a multiple of its cost, so
-/// this bounds the wait of a large delete.
+/// Maximum number of keys that count for one write. The more a waiting write costs, the more later writes may
+/// overtake it, so this bounds the wait of a large delete.
 const KEYS_MAX: u64 = 16 * 1024;
 
 /// The memory of a decoded operation apart from its keys and values, in bytes.
 const OPERATION_BYTES: u64 = size_of::<TxnOp>() as u64;
 
-/// What a write takes of the member's limits.
+/// The resources that a write takes.
 struct Demand {
     /// Its share of the window, in bytes of cost.
     cost: u64,
@@ -48,12 +48,13 @@ struct Demand {
 /// Adds up the parts of a command from which its cost is computed.
 struct Tally<'a> {
     reader: &'a StoreReader,
-    /// Taken for the first operation on a range, so that a command on single keys needs no lock.
+    /// A view of the store for counting keys. It is taken only for the first operation on a range, so that a
+    /// command on single keys needs no lock.
     view: Option<ReadView>,
     /// The bytes of all keys and values.
     payload_bytes: u64,
     operations: u64,
-    /// The keys that the operations on ranges cover at present.
+    /// The number of keys that the operations on ranges currently cover.
     keys: u64,
 }
 
@@ -177,8 +178,8 @@ impl Admitted<'_> {
 }
 
 impl Drop for Admitted<'_> {
-    /// A cancelled write stays in the log's pipeline, so it keeps its permit. A client could otherwise pass
-    /// the window by giving up on each request.
+    /// A write whose client has canceled it stays in the log's pipeline, so it keeps its permit until it
+    /// ends. A client could otherwise exceed the window by canceling each request.
     fn drop(&mut self) {
         if let Some(permit) = self.permit.take() {
             self.node.hold_while_pending(permit);

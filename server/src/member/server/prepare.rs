@@ -1,5 +1,7 @@
-//! [`Preparation`]: the loop that gathers the facts, decides and acts, until the member can start its node or
-//! must end.
+//! [`Preparation`]: the startup loop. It gathers the facts about the data directory and the peers, calls [`decide`], and carries out the outcome, until the member can start its node or must exit.
+//!
+//! All rules are in [`super::decision`], which has an example; this file has only the I/O. To *claim* the
+//! data directory means to create it if necessary, and to lock it against other processes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +40,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Prepared {
     pub(super) data_dir: DataDir,
     pub(super) identity: Identity,
-    /// The founding members, if this member bootstraps their cluster.
+    /// The initial members of the cluster if this member bootstraps it; empty otherwise.
     pub(super) founders: Vec<BootstrapMember>,
 }
 
@@ -46,21 +48,25 @@ pub(super) struct Prepared {
 pub(super) struct Preparation<'p> {
     settings: &'p Settings,
     transport: &'p dyn Transport,
-    /// Where a wait is published.
+    /// The HTTP endpoints, which show operators why the member is waiting.
     endpoints: &'p Endpoints,
-    /// What the previous node of this process has found, and may not have written to the directory.
+    /// The problem that stopped the previous node of this process. That node may have been unable to record
+    /// it in the directory.
     found: Option<Mark>,
     data_dir: Option<DataDir>,
     initial: Option<Bootstrap>,
-    /// The peer URLs from a directory that was set aside.
+    /// The peer URLs that were recorded in a data directory that has been renamed since.
     former_peers: Vec<String>,
-    /// The newest round of requests, unless an action or a pause has outdated it.
+    /// The newest responses of the peers. They are dropped after a pause or a rename of the data, so that the
+    /// peers are asked again.
     peers: Option<(PeerProbe, Peers)>,
     first_asked: Option<Instant>,
     /// When `--self-add-rejoin-delay` ends.
     rejoins_at: Option<Instant>,
-    /// The tasks that tell other founders with `--self-add` that this member has no data either.
+    /// The tasks that respond to the other initial members, with `--self-add`, that this member has no data
+    /// either.
     offers: JoinSet<()>,
+    /// The last reason for waiting that was logged, and when.
     logged: Option<(String, Instant)>,
 }
 
@@ -76,7 +82,8 @@ impl<'p> Preparation<'p> {
         endpoints: &'p Endpoints,
         found: Option<Mark>,
     ) -> Self {
-        // A forced member's data is the last copy, and is never set aside.
+        // With `--force-new-cluster` the member's data is the last copy, so it is never renamed in order to
+        // rejoin.
         let rejoin_delay = match &settings.later.self_add {
             Some(self_add) if !settings.config.membership.force_new_cluster => self_add.rejoin_delay,
             _ => None,
@@ -103,7 +110,8 @@ impl<'p> Preparation<'p> {
         loop {
             let facts = self.gather()?;
             let outcome = decide(&facts);
-            // The claim creates `member`, which a refusal must not leave behind.
+            // Claiming creates the directory `member`, which a refused start must not leave behind. So claim
+            // only now, and then decide again.
             if self.data_dir.is_none()
                 && facts.disk.data == Data::None
                 && !matches!(outcome, Outcome::Exit(_))
@@ -122,11 +130,13 @@ impl<'p> Preparation<'p> {
         }
     }
 
+    /// Claims the data directory, unless that is done already.
     fn claim(&mut self) -> Result<&mut DataDir, ServerError> {
         if self.data_dir.is_none() {
             let config = &self.settings.config;
             self.data_dir = Some(DataDir::claim(config).map_err(failure)?);
-            // The mark lasts until a start without the flag, also one that does not get as far as its node.
+            // The mark of a forced start lasts until the next start without the flag, even one that fails
+            // before its node runs.
             if !config.membership.force_new_cluster {
                 forced_mark(Arc::new(config.disk()), &config.data_dir)
                     .remove()
@@ -148,8 +158,9 @@ impl<'p> Preparation<'p> {
         };
         disk.mark = self.found.take().or(disk.mark);
         disk.is_due_to_rejoin = self.rejoins_at.is_some_and(|at| Instant::now() >= at);
+        // Once the rejoin delay has passed and the old data is gone, the same instance may add itself again.
         disk.has_own_instance &= !(disk.is_due_to_rejoin && disk.data == Data::None);
-        // The directory may lack the mark, and a member that is to rejoin decides again and again.
+        // Remember the removal for the next round, because the directory may not have the mark.
         if disk.mark == Some(Mark::Removed) {
             self.found = Some(Mark::Removed);
         }
@@ -161,7 +172,8 @@ impl<'p> Preparation<'p> {
         })
     }
 
-    /// Does what `outcome` says. Returns the member's ids and the founding members once it can start.
+    /// Carries out `outcome`. Returns the member's ids and the cluster's initial members once the node can
+    /// start, and `None` if the loop must decide again.
     async fn act(
         &mut self,
         outcome: Outcome,
@@ -174,7 +186,8 @@ impl<'p> Preparation<'p> {
         );
         match outcome {
             Outcome::Run | Outcome::Force => {
-                // Any other start keeps the record of a removal until its cluster has accepted the member.
+                // A forced start clears the record of a removal now. Any other start keeps it until the
+                // cluster has accepted the member.
                 if matches!(outcome, Outcome::Force) {
                     marks.forget_removal().map_err(failure)?;
                 }
@@ -184,6 +197,10 @@ impl<'p> Preparation<'p> {
                     .map(|recorded| (recorded.identity, Vec::new())));
             }
             Outcome::Bootstrap => {
+                debug_assert!(
+                    disk.data == Data::None && disk.cluster == Evidence::None,
+                    "bootstrapping a cluster that is known to exist"
+                );
                 let initial = self.initial.take().expect("the peers were asked");
                 let identity = Identity {
                     member_id: initial.member_id,
@@ -195,12 +212,14 @@ impl<'p> Preparation<'p> {
             }
             Outcome::Join(identity) => return self.join(identity),
             Outcome::Replace { url, old } => {
-                return self.enter(&url, old.cluster_id, Some(old.member_id), disk).await;
+                return self
+                    .add_and_join(&url, old.cluster_id, Some(old.member_id), disk)
+                    .await;
             }
-            Outcome::Add { url, cluster_id } => return self.enter(&url, cluster_id, None, disk).await,
+            Outcome::Add { url, cluster_id } => return self.add_and_join(&url, cluster_id, None, disk).await,
             Outcome::Ask => self.ask(disk).await?,
             Outcome::Adopt => self.adopt().await.map_err(failure)?,
-            Outcome::FinishMove => adoption::finish(config).map_err(failure)?,
+            Outcome::FinishAdoption => adoption::finish(config).map_err(failure)?,
             Outcome::Resume => {
                 warn!(token, "resuming from a restored data directory");
                 declare_restored(Arc::new(config.disk()), &config.data_dir).map_err(failure)?;
@@ -229,7 +248,7 @@ impl<'p> Preparation<'p> {
             Outcome::SetAside { is_outdated } => self.set_aside(is_outdated)?,
             Outcome::Wait(reason, problem) => self.wait(reason, problem.text, disk).await,
             Outcome::Exit(problem) => {
-                // With several directories on a machine, the operator must see which one is meant.
+                // A host can have several data directories, so the message must name this one.
                 let directory = config.data_dir.display().to_string();
                 let text = match problem.text.contains(&directory) {
                     true => problem.text,
@@ -257,6 +276,7 @@ impl<'p> Preparation<'p> {
         adoption::adopt(self.settings, self.transport, &publish).await
     }
 
+    /// Asks all peers for their state, and stores the responses for the next decision.
     async fn ask(&mut self, disk: &Disk) -> Result<(), ServerError> {
         let settings = self.settings;
         let probe = match self.claim()?.recorded() {
@@ -279,7 +299,8 @@ impl<'p> Preparation<'p> {
         Ok(())
     }
 
-    /// Finds the initial cluster, and starts to offer it to the other founders if they wait for that.
+    /// Determines the initial cluster. With `--self-add`, the initial members wait for each other before they
+    /// bootstrap, so this also starts responding to their requests.
     async fn begin_without_data(&mut self, disk: &Disk) -> Result<Bootstrap, ServerError> {
         let config = &self.settings.config;
         let initial = plan::initial_cluster(self.settings).await.map_err(failure)?;
@@ -301,8 +322,9 @@ impl<'p> Preparation<'p> {
         Ok(initial)
     }
 
-    /// Has the member at `url` add a voter, in the place of member `old` if there is one, and joins as that.
-    async fn enter(
+    /// Asks the member at `url` to add a voter, in place of member `old` if there is one, and joins as that
+    /// voter. If the change fails, it pauses and returns `None`.
+    async fn add_and_join(
         &mut self,
         url: &str,
         cluster_id: u64,
@@ -343,10 +365,12 @@ impl<'p> Preparation<'p> {
         })
     }
 
+    /// Records `identity` in the data directory, for a member that joins with an empty log.
     fn join(&mut self, identity: Identity) -> Result<Option<(Identity, Vec<BootstrapMember>)>, ServerError> {
         let settings = self.settings;
         let data_dir = self.claim()?;
-        // A node exchanges no message before its directory is marked as started.
+        // Discard the ids of an earlier attempt. That loses nothing, because a node exchanges no message
+        // before its directory is marked as started.
         if data_dir.recorded().is_some() {
             data_dir.discard().map_err(failure)?;
         }
@@ -360,6 +384,8 @@ impl<'p> Preparation<'p> {
         Ok(Some((identity, Vec::new())))
     }
 
+    /// Renames the member's data, so that it can join as a new member. `is_outdated` is whether the data is
+    /// an old copy, rather than that of a removed member.
     fn set_aside(&mut self, is_outdated: bool) -> Result<(), ServerError> {
         let config = &self.settings.config;
         let (data_dir, former_peers) = (
@@ -386,7 +412,8 @@ impl<'p> Preparation<'p> {
             state: peer.state.to_string(),
             peer: peer.url,
         });
-        // Data that has not been opened may have auth enabled.
+        // The details are shown to anyone, so they are withheld if auth may be on. Data that has not been
+        // opened may have auth enabled.
         let wait = match disk.data == Data::None && self.settings.later.root_password_file.is_none() {
             true => Wait::detailed(reason, Some(text.clone()), states.collect()),
             false => Wait::named(reason),

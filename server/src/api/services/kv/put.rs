@@ -1,4 +1,5 @@
-//! Put: checks the quotas, validates the request and passes the command to `write.rs`.
+//! The handler of Put: checks the quotas, validates the request and passes the command to `write.rs`, which
+//! replicates it and builds the response.
 
 use std::sync::Arc;
 
@@ -30,6 +31,8 @@ pub(super) async fn put_command(
     let encoded_bytes = request.encoded_len();
     let put = convert::put(request)?;
     context.check_request_size(encoded_bytes)?;
+    // The first check uses this member's state, which may be behind. A write is refused only after a second
+    // check on up-to-date state. That rare path is boxed, to keep the future of every put small.
     if prefix_quota::looks_exceeded(context, Write::Put(&put)) {
         Box::pin(prefix_quota::refuse_if_confirmed(context, Write::Put(&put))).await?;
     }

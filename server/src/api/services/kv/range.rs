@@ -1,7 +1,11 @@
 //! Range: reads keys at one revision of the local store.
 //!
-//! A linearizable read first waits for the node's ReadIndex barrier; a serializable read does not. A read of
-//! many keys or of uncached pages runs off the runtime, and a large response is streamed.
+//! A linearizable read first waits for the *read barrier*: until this member has applied everything that was
+//! committed when the read arrived. A serializable read skips that, and may return stale data.
+//!
+//! The read is then tried on the runtime's thread, which is fastest for the usual small read. If it scans
+//! many keys or needs the disk, it runs on the blocking pool instead, so that it does not delay other
+//! clients. A response that is too large to hold in memory is streamed: it is read while it is sent.
 
 use std::sync::Arc;
 
@@ -22,12 +26,12 @@ use crate::api::services::metrics::RequestKind;
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
 
-/// What a range read comes to.
+/// The response to a range read.
 #[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RangeReply {
-    /// In memory.
+    /// The whole response, in memory.
     Whole(pb::RangeResponse),
-    /// To be read while it is sent.
+    /// A large response, which is read while it is sent.
     Long(LongReply),
 }
 
@@ -55,7 +59,7 @@ pub(crate) async fn range_reply(
 ) -> Result<Reply<pb::RangeResponse>, ClientError> {
     let began = Instant::now();
     let answered = answer_range(context, request).await;
-    // A long answer has only been begun.
+    // For a streamed response, this measures only the time until it starts.
     let requests = &context.requests;
     requests.observe(RequestKind::Range, answered.is_ok(), began.elapsed());
     answered
@@ -72,7 +76,8 @@ async fn answer_range(
     }
 }
 
-/// Returns the response in memory; `None` if it is long, or if the budget has no room for it at the moment.
+/// Reads the whole response into memory. Returns `None` if it is too large, or if the memory budget for
+/// responses has no room for it now; the caller then streams it.
 async fn whole_range(
     context: &ServiceContext,
     range: &Range,
@@ -88,6 +93,7 @@ async fn whole_range(
     Ok(response.and_then(|response| Reply::try_whole(context, response)))
 }
 
+/// Starts a streamed response. Its revision is pinned, so that a compaction waits for it.
 async fn stream_range(
     context: &Arc<ServiceContext>,
     range: Range,
@@ -109,7 +115,7 @@ pub async fn range(
     read_range(context, range).await
 }
 
-/// Checks the request, and waits until it may be answered here.
+/// Validates the request and, unless it is serializable, waits for the read barrier.
 async fn begin_range(context: &ServiceContext, request: pb::RangeRequest) -> Result<Range, ClientError> {
     let serializable = request.serializable;
     let range = convert::range(request)?;
@@ -130,7 +136,7 @@ async fn read_range(context: &ServiceContext, range: Range) -> Result<pb::RangeR
 
 /// A request that only reads.
 pub(super) trait Query: Clone + Send + 'static {
-    /// Requires READ on all keys that it names.
+    /// Checks that `rights` include READ on all keys that the request names.
     fn check(&self, rights: Rights<'_>) -> Result<(), Rejected>;
 }
 
@@ -146,8 +152,12 @@ impl Query for Txn {
     }
 }
 
-/// Answers `query` from one view of the store, off the runtime if it `is_big` or exceeds its budget; and the
-/// view's revision. The caller's permissions are those of that view.
+/// Runs `answer` for `query` on one view of the store, and returns the view's revision with the result. It
+/// runs on the blocking pool if `is_big` says so, or if the attempt on this thread would take too long or
+/// wait for the disk.
+///
+/// The caller's permissions are checked against the same view, so a read never returns data from after a
+/// revocation.
 pub(super) async fn read<Q, T>(
     context: &ServiceContext,
     query: &Q,
@@ -177,16 +187,16 @@ where
             }
         };
         match answered {
-            // A compaction has overtaken the view while it was read: what was asked for may well be there on
-            // a new one.
+            // A compaction has passed the view's revision during the read. A client that asked for the
+            // current revision must not see that error, so retry on a new view.
             Err(ClientError::Compacted) if context.reader().compacted() > Some(revision) => {}
             answered => return Ok((revision, answered?)),
         }
     }
 }
 
-/// Whether answering may touch many keys. Counting the present keys of a range is cheap, whatever their
-/// number.
+/// Whether reading `range` may visit many keys. A count at the current revision never does, because the index
+/// stores the counts.
 pub(super) fn is_big(view: &ReadView, range: &Range) -> bool {
     let one_key = range.range_end.is_empty();
     let cut_by_limit = limits_the_scan(range) && (1..=INLINE_KEYS_MAX.cast_signed()).contains(&range.limit);
@@ -202,6 +212,7 @@ fn limits_the_scan(range: &Range) -> bool {
     range_stream::is_in_key_order(range) && !range_stream::has_filters(range)
 }
 
+/// Returns the number of keys in `range` at the view's revision.
 fn keys_in(view: &ReadView, range: &Range) -> u64 {
     let count = Range {
         key: range.key.clone(),
@@ -209,6 +220,6 @@ fn keys_in(view: &ReadView, range: &Range) -> u64 {
         count_only: true,
         ..Range::default()
     };
-    // A read that fails is made again, small, and fails for the client to see.
+    // If the count fails, treat the range as small. The real read then reports the error to the client.
     view.range(&count).map_or(0, |result| result.count)
 }

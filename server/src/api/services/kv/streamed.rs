@@ -1,4 +1,8 @@
-//! Unary responses that are read while they are sent: one gRPC message whose length is measured first.
+//! Large responses to unary calls, which are read from the store while they are sent.
+//!
+//! A gRPC message starts with its length. So a [`Plan`] first measures the response, without keeping its
+//! records. The response is then encoded in *chunks*, from *windows* of records that are loaded one after
+//! another. Both passes read the same pinned revision, so they see the same records.
 //!
 //! However long the message and however slow its client, the member holds one window of records and the
 //! chunks in flight. That memory is reserved before the first byte is sent, so a response that has begun
@@ -26,19 +30,20 @@ use crate::rpc::response_budget::Reservation;
 /// that straddle both ends of it, and one that waits for capacity.
 const IN_FLIGHT_BYTES: usize = SEND_BUFFER_BYTES + 3 * CHUNK_BYTES;
 
-/// Records that the HTTP/2 layer can keep alive if they are sent from their own buffers: the two that
-/// straddle the ends of its send buffer, and one that waits for capacity.
+/// The number of records that the HTTP/2 layer can keep alive if large records are *shared*, which means sent
+/// from their own buffers without a copy: the two that straddle the ends of its send buffer, and one that
+/// waits for capacity.
 const SHARED_IN_FLIGHT: usize = 3;
 
 /// Entries that a sort pass selects when memory is short. Fewer entries mean more passes over the range.
 pub(super) const SORT_ENTRIES_MIN: usize = 8192;
 
-/// An answer that is not in memory.
+/// A response that is produced while it is sent.
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LongReply {
-    /// Bytes of the message.
+    /// The length of the encoded message, in bytes.
     pub length: usize,
-    /// The message.
+    /// The encoded message, in consecutive pieces.
     pub pieces: BoxStream<'static, Result<Bytes, ClientError>>,
 }
 
@@ -50,7 +55,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Measures `reads` and places them in `outline`. Fails if the message is larger than gRPC can send.
+    /// Measures the results of `reads`, and places them in `outline`, which is the response without their
+    /// records. Fails if the message is larger than gRPC can send.
     pub(crate) async fn new(
         context: &ServiceContext,
         outline: impl Outline,
@@ -158,20 +164,20 @@ fn sort_entries(read: &Measured) -> usize {
     usize::try_from(read.size.records).unwrap_or(usize::MAX)
 }
 
-/// Encodes the parts of a message into chunks.
+/// Encodes the parts of a message into chunks, and checks that they add up to the announced length.
 struct Writer {
     context: Arc<ServiceContext>,
     limits: SortLimits,
     /// Whether the reservation allows large records to be sent from their own buffers.
     may_share: bool,
-    /// Such a record, if it is the next chunk.
+    /// A large record that is sent from its own buffer as the next chunk.
     shared: Option<Bytes>,
     parts: std::vec::IntoIter<Part>,
     /// The read in progress, and the number of the field that its records go into.
     read: Option<(u32, Windows)>,
-    /// What is in memory and not yet encoded.
+    /// The records that are loaded and not yet encoded.
     field: RepeatedField,
-    /// Covers `field` if it holds a whole result.
+    /// The memory reservation for `field`, if it holds the whole result of a sort by value.
     field_memory: Option<(OwnedSemaphorePermit, Reservation)>,
     /// Bytes of the announced length that have not been produced.
     left: usize,
@@ -183,6 +189,8 @@ impl Writer {
             Some(shared) => shared,
             None => self.encode_chunk().await?,
         };
+        // The length has already been sent. A message of another length would corrupt the gRPC stream, so
+        // fail the call instead.
         if chunk.len() > self.left || (chunk.is_empty() && self.left > 0) {
             return Err(windows::differs_from_measurement());
         }

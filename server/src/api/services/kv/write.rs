@@ -1,9 +1,11 @@
 //! Proposes Put, DeleteRange and transactions that write, and produces their responses.
 //!
-//! Apply reads only small results and leaves the rest as pinned queries, which are read here. The budget can
-//! refuse a write only before it is proposed. Once it is applied, its response waits for memory as long as
-//! the client does, and a failure to produce it is reported as Unknown, never with a code that means "not
-//! written".
+//! A response can include records: `prev_kv`, or the ranges of a transaction. Apply reads only small results.
+//! It leaves the others as *deferred* reads on a pinned revision, which this file carries out.
+//!
+//! All responses share a memory *budget*. That budget can refuse a write only before the write is proposed.
+//! Once the write is applied, its response waits for memory as long as the client does. A failure to produce
+//! the response is reported as Unknown, never with a code that means "not written".
 
 use std::sync::Arc;
 
@@ -23,15 +25,16 @@ use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::encode::check_length;
 use crate::rpc::response_budget::Reservation;
 
-/// Apply reads up to 16 KiB for a response. That covers most single objects, for which a read costs less than
-/// the index nodes that later writes would copy because of a deferred one.
+/// Apply reads up to 16 KiB for a response, which covers most single objects. Deferring such a small read
+/// would cost more than it saves, because it holds a snapshot of the index, and later writes must then copy
+/// nodes.
 const READS: ResponseReads = ResponseReads::Defer {
     inline_bytes: 16 * 1024,
 };
 
 /// The response message of a write.
 pub(super) trait WriteResponse: Outline {
-    /// Converts what the command did. Fails if that belongs to another kind of command.
+    /// Builds the response from the command's result. Fails if the result is that of another kind of command.
     fn of(header: ResponseHeader, applied: Applied) -> Result<Self, ClientError>;
 }
 
@@ -62,7 +65,8 @@ impl WriteResponse for pb::TxnResponse {
     }
 }
 
-/// Replicates `command` and returns its whole response, outside the budget: for callers inside the process.
+/// Replicates `command` and returns its whole response, without using the memory budget. It is for callers
+/// inside the process.
 pub(super) async fn in_memory<M: WriteResponse>(
     context: &ServiceContext,
     command: Command,
@@ -76,19 +80,22 @@ pub(super) async fn in_memory<M: WriteResponse>(
     M::of(header, applied)
 }
 
-/// Replicates `command` and returns its response within the budget.
+/// Replicates `command` and returns its response, whose memory is taken from the budget.
 pub(super) async fn budgeted<M: WriteResponse>(
     context: &Arc<ServiceContext>,
     command: Command,
 ) -> Result<Reply<M>, ClientError> {
     let mut admitted = Reservation::default();
     if estimate::may_return_records(&command) {
+        // Refuse a write whose response certainly cannot be sent. After it is applied, that would be too
+        // late.
         let too_long = check_length(estimate::bytes_at_least(context.reader(), &command));
         if too_long.is_err() {
-            // The error tells the size of the records, which only a caller who may read them should learn.
+            // The error reveals the size of the records, which only a caller who may read them should learn.
             context.reader().authorize(context.actor(), &command)?;
         }
         too_long?;
+        // If memory is short, reserve it now, while the write can still be refused without effect.
         if context.budget.is_under_pressure() {
             let length = estimate::bytes_at_most(&context.reader().view(), &command);
             admitted = Box::pin(context.reserve(Plan::estimate_memory_bytes(context, length))).await?;

@@ -1,5 +1,9 @@
-//! Merges the members' own lists of problems: disks, lag, alarms, the quota, certificates and failing
-//! backups. No I/O.
+//! Turns the problems that the members report themselves into findings of `kelson doctor`. No I/O.
+//!
+//! Each member's status report has a list of problems, such as a slow disk, a lagging member, an alarm, an
+//! expiring certificate or a failing backup. Several members often report the same problem, and an older
+//! release reports it in less detail. This file removes the duplicates, and gives each finding a severity and
+//! a remedy.
 
 use std::collections::BTreeSet;
 
@@ -8,46 +12,61 @@ use super::finding::Severity::{Advice, Fault};
 use crate::base::problem_kind::{ProblemKind, QUOTA_ALARM_REMEDY, Severity};
 use crate::frontend::status_page::report::{Problem, ProblemParts, Report};
 
-/// The kinds that only a comparison of the reports puts on the right member.
-const COMPARED: [ProblemKind; 4] = [
+/// The kinds of problem that are ignored here. A single report cannot tell who is at fault: if A cannot reach
+/// B, either of them may be cut off. The doctor's other checks derive these by comparing all reports.
+const DIAGNOSED_BY_COMPARISON: [ProblemKind; 4] = [
     ProblemKind::NoLeader,
     ProblemKind::Unreachable,
     ProblemKind::QuorumAtRisk,
     ProblemKind::OneWayLink,
 ];
 
-/// Returns each problem once. A member's own account wins, because it is the most exact. The members in
-/// `cut_off` lag for that reason.
+/// Returns one finding for each distinct problem in `reports`. If several members report the same problem,
+/// the report of the affected member is used, because it is the most precise.
+///
+/// `cut_off` has the ids of the members that are already diagnosed as disconnected. Their lag is only a
+/// consequence of that, and is left out.
 pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Finding> {
     let mut all: Vec<_> = (reports.iter())
         .flat_map(|report| report.problems.iter().map(move |problem| (*report, problem)))
-        .filter(|(_, problem)| !problem.kind().is_some_and(|kind| COMPARED.contains(&kind)))
+        .filter(|(_, problem)| {
+            !problem
+                .kind()
+                .is_some_and(|kind| DIAGNOSED_BY_COMPARISON.contains(&kind))
+        })
         .collect();
     let is_own = |report: &Report, problem: &Problem| problem.member_id.as_ref() == Some(&report.member_id);
+    // The first report of a problem wins below. So sort a member's reports about itself first, and critical
+    // ones before the others.
     all.sort_by_key(|(report, problem)| (!is_own(report, problem), !problem.is_critical));
     let mut seen = BTreeSet::new();
     let mut findings = Vec::new();
     for (report, problem) in all {
-        // Release 0.2.0 names neither a kind nor a member.
+        // Release 0.2.0 sends neither a kind nor a member id. Such a problem is attributed to the member that
+        // reports it.
         let member_id = (problem.member_id.as_ref()).or(problem.kind.is_empty().then_some(&report.member_id));
         let is_explained =
             problem.kind() == Some(ProblemKind::Lag) && member_id.is_some_and(|id| cut_off.contains(id));
+        // A member's own problems are always kept, even if several have the same kind. So are problems
+        // without a kind, which cannot be compared.
         let is_new = seen.insert((&problem.kind, member_id, &problem.subject))
             || is_own(report, problem)
             || problem.kind.is_empty();
         if is_new && !is_explained {
-            findings.push(judge(report, problem, member_id.map(String::as_str)));
+            findings.push(finding_for(report, problem, member_id.map(String::as_str)));
         }
     }
     findings
 }
 
-/// Returns the doctor's finding for a `problem` in `report`. `member_id` is the member at fault.
-fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding {
+/// Converts a `problem` from `report` into a finding. `member_id` is the member at fault, if there is one.
+fn finding_for(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding {
     let kind = problem.kind();
-    // A kind that only another release knows is advice, unless its member reports it as critical.
+    // A kind that this release does not know counts as advice, unless the member reports it as critical.
     let is_fault = kind.is_some_and(|kind| kind.severity() != Severity::Advice);
     let has_remedy = problem.parts.as_ref().is_some_and(|parts| parts.remedy.is_some());
+    // Choose the doctor's own remedy for this kind, if it has one; it replaces the member's. For alarms and
+    // the archive, the member's remedy is more specific, and is kept.
     let advice = match kind {
         Some(ProblemKind::Alarm | ProblemKind::Archive) if has_remedy => None,
         Some(ProblemKind::Alarm) if problem.text.starts_with("NOSPACE") => Some(QUOTA_ALARM_REMEDY),
@@ -70,11 +89,11 @@ fn judge(report: &Report, problem: &Problem, member_id: Option<&str>) -> Finding
     Finding::new(severity, &problem.kind, member_id, text, remedy)
 }
 
-/// Splits the message of a release before 0.5.0, which sends only the whole text. `name` is that of the
-/// member at fault.
+/// Splits a problem's text into a symptom and a remedy, for a release before 0.5.0, which does not send them
+/// separately. `name` is the name of the member at fault.
 ///
-/// If the doctor has advice of its own for the problem, the whole text is the symptom. Otherwise its last
-/// sentence is the remedy.
+/// If the doctor has its own remedy for the problem (`has_advice`), the whole text is the symptom. Otherwise
+/// the last sentence is taken as the remedy.
 fn guess_parts(problem: &Problem, name: Option<&str>, has_advice: bool) -> ProblemParts {
     let (symptom, remedy) = match problem.text.rsplit_once(". ") {
         Some((symptom, remedy)) if !has_advice => (format!("{symptom}."), Some(remedy.to_owned())),
@@ -101,7 +120,7 @@ mod tests {
                 parts,
                 ..Problem::default()
             };
-            let finding = judge(&Report::default(), &problem, Some("a1"));
+            let finding = finding_for(&Report::default(), &problem, Some("a1"));
             format!("{}|{}", finding.text, finding.remedy)
         };
         let parts = ProblemParts {

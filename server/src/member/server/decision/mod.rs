@@ -1,11 +1,36 @@
-//! [`decide`]: what a member does at startup, from its disk, its flags and its peers. No I/O.
+//! [`decide`]: what a member does at startup, given its data directory, its flags and its peers. No I/O.
 //!
-//! `facts.rs` has the inputs, and `without_data.rs` the rules for an empty directory. `tests.rs` enumerates
-//! the inputs against the invariants in `docs/internals/startup.md`.
+//! The dangerous mistake at startup is to take an empty or outdated directory at face value. An empty member
+//! could bootstrap a second cluster, or vote under an id whose earlier votes and entries it has forgotten.
 //!
-//! What needs the member's log is checked once that is open: `--force-new-cluster` against the peers'
-//! positions, an adoption against the other voters' logs, and each peer connection against the incarnation
-//! records. The last leaves a [`Mark`], which returns here.
+//! `prepare.rs` runs a loop: it gathers the [`Facts`], calls [`decide`], and carries out the [`Outcome`].
+//! Many outcomes are only a step, such as asking the peers, after which the loop decides again.
+//!
+//! # Example: a member with `--self-heal` has lost its disk
+//!
+//! | facts | outcome |
+//! |---|---|
+//! | The directory is empty, and the peers have not been asked. | `Ask` |
+//! | A peer with a quorum knows this member from an earlier run. | `RecordCluster`: note in the directory that the cluster exists. |
+//! | The same, and the directory has that note. | `Replace`: the peer replaces the old member by a new one, and this process joins as that. |
+//!
+//! The note matters if the peers then stop responding. With it, the member waits. Without it, an empty
+//! directory and silent peers look like the first start of a new cluster, and the outcome is `Bootstrap`.
+//!
+//! Without `--self-heal`, the last outcome is `Exit`, with instructions for the operator. A member with
+//! intact data gets `Run` at once, without asking any peer.
+//!
+//! The test `a_member_has_lost_its_disk` in `tests.rs` runs this example.
+//!
+//! # Other rules
+//!
+//! `facts.rs` has the inputs, this file the rules for a directory with data, and `without_data.rs` those for
+//! an empty one. `tests.rs` enumerates the inputs against the invariants in `docs/internals/startup.md`.
+//!
+//! Three checks need the member's log, so they run after this decision: `--force-new-cluster` is checked
+//! against the peers' log positions, an adoption of etcd's data against the other voters' logs, and each peer
+//! connection against the records of earlier runs. If the last check stops the member, it leaves a [`Mark`],
+//! which the next decision sees.
 
 mod facts;
 #[cfg(test)]
@@ -22,53 +47,57 @@ use crate::frontend::http::wait::Reason;
 /// What a member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Start on the data.
+    /// Start normally on the existing data.
     Run,
-    /// Start on the data, as the only member.
+    /// Start on the existing data as the only member of a new cluster (`--force-new-cluster`).
     Force,
-    /// Start as a founding member. It takes no part in Raft until a quorum confirms that it is new.
+    /// Start as one of the initial members of a new cluster. The member takes no part in Raft until a quorum
+    /// confirms that it has not run before.
     Bootstrap,
-    /// Start with an empty log and these ids.
+    /// Start with an empty log and these ids, which the cluster has already added.
     Join(Identity),
-    /// Have the member at `url` replace the member `old` by a new one, and join as that.
+    /// Ask the member at `url` to replace the member `old` by a new one, and join as the new member.
     Replace { url: String, old: Identity },
-    /// Have the member at `url` add a voter, and join as that.
+    /// Ask the member at `url` to add a voter, and join as that voter.
     Add { url: String, cluster_id: u64 },
 
-    /// Ask the peers.
+    /// Ask the peers for their state, and decide again.
     Ask,
-    /// Convert etcd's data.
+    /// Convert etcd's data directory.
     Adopt,
-    /// Finish an adoption.
-    FinishMove,
-    /// Declare the directory restored, and record the token.
+    /// Finish an adoption that was interrupted after its commit point.
+    FinishAdoption,
+    /// Declare the directory restored from a copy, and store the `--restored` token as used.
     Resume,
-    /// Record the token, and nothing else.
+    /// Store the `--restored` token without declaring a restore.
     RecordToken,
-    /// Record that the cluster exists.
+    /// Record in the directory that the cluster exists, so that this member never bootstraps it again.
     RecordCluster,
-    /// Record that the cluster exists, and delete a log that holds nothing.
+    /// Record that the cluster exists, and delete the member's log, which holds no vote and no entry from a
+    /// leader.
     Discard,
-    /// Rename the data of a removed member or, if `is_outdated`, an old copy.
+    /// Rename the data, so that the member can join as a new one. It is that of a removed member or, if
+    /// `is_outdated`, an old copy.
     SetAside { is_outdated: bool },
 
-    /// Ask the peers again after a pause.
+    /// Report the problem, and ask the peers again after a pause.
     Wait(Reason, Problem),
-    /// Fail.
+    /// Exit with an error.
     Exit(Problem),
-    /// End without an error, because the member was removed.
+    /// Exit without an error, because the member was removed.
     Retire,
 }
 
 /// Why a member cannot start, and what the operator can do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// The finding, and then the steps of the remedy.
+    /// The message for the operator: what was found, and then what to do.
     pub text: String,
     pub remedy: Remedy,
 }
 
-/// What ends a wait or a refusal.
+/// The operator's action that resolves a [`Problem`]. The tests apply it, to check that following the advice
+/// leads to a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remedy {
     /// Start the other members, or force a survivor.
@@ -98,13 +127,15 @@ fn problem(remedy: Remedy, text: impl Into<String>) -> Problem {
 pub(crate) fn decide(facts: &Facts) -> Outcome {
     match &facts.disk.data {
         Data::Unusable(text) => Outcome::Exit(problem(Remedy::Repair, text)),
-        Data::HalfAdopted => Outcome::FinishMove,
+        Data::HalfAdopted => Outcome::FinishAdoption,
         Data::Etcd => Outcome::Adopt,
         Data::None => without_data::decide(facts),
         Data::Used => with_data(facts),
     }
 }
 
+/// Decides for a directory that has Kelson's data. The order of the cases matters: a `--restored` token or
+/// `--force-new-cluster` overrides only the marks that are matched after it.
 fn with_data(
     Facts {
         disk, flags, peers, ..
@@ -132,8 +163,9 @@ fn with_data(
     }
 }
 
-/// A removed member's data may be the last copy, and empty members could bootstrap. So it stays until there
-/// is a cluster to join, which may be another than the one that has removed it.
+/// Decides for a removed member that is allowed to add itself again. Its data may be the last copy, and once
+/// that is renamed, empty members could bootstrap a new cluster. So the data stays in place until there is a
+/// cluster with a quorum to join. That need not be the cluster that removed the member.
 fn rejoin(peers: &Peers) -> Outcome {
     if peers.views().any(|(_, view)| view.has_quorum) {
         return Outcome::SetAside { is_outdated: false };
@@ -142,24 +174,32 @@ fn rejoin(peers: &Peers) -> Outcome {
     Outcome::Wait(Reason::Removed, problem(Remedy::StartPeers, text))
 }
 
+/// Decides for a directory that an earlier run found to be an old copy. `text` is the message of that run.
 fn as_old_copy(disk: &Disk, flags: &Flags, peers: &Peers, text: &str) -> Outcome {
     if quorum(peers).next().is_none() {
-        // Resuming is left to the operator: two wrong volumes beside a lagging member look the same.
+        // Only the operator can declare a restore. Two members that were started on the wrong volumes, next
+        // to a lagging third one, would look exactly like a restored cluster.
         Outcome::Wait(
             Reason::OldCopy,
             problem(Remedy::Restored, format!("{LOOKS_RESTORED} {text}")),
         )
     } else if disk.token == Token::Recorded && quorum(peers).any(|view| view.has_resumed) {
-        // It was restored before the others were stopped.
+        // This member got the token while the others were still running, so it only recorded it. They have
+        // been restored with the same token since, so it resumes too.
         Outcome::Resume
-    } else if flags.self_heal && !flags.has_separate_wal && quorum(peers).any(View::has_outlived_member) {
+    } else if flags.self_heal && !flags.has_separate_wal && quorum(peers).any(View::knows_or_removed_member) {
         Outcome::SetAside { is_outdated: true }
     } else {
         Outcome::Exit(problem(Remedy::OwnDirectoryOrReplace, text))
     }
 }
 
-/// A token that is new beside a quorum comes with a rolling update, unless that quorum has resumed with it.
+/// Decides for a directory with data that has not seen the given `--restored` token.
+///
+/// If a quorum is running and has not resumed with the token, the cluster was not restored: the flag is only
+/// being rolled out to the members one by one. Declaring a restore would then discard the records that detect
+/// a lost disk. If a majority runs without a quorum, it is probably electing a leader, so the decision waits
+/// for the result.
 fn with_new_token(peers: &Peers) -> Outcome {
     let views = peers.views().map(|(_, view)| view);
     let mut unrestored = views.filter(|view| view.has_own_ids && view.is_by_voter && !view.has_resumed);
@@ -175,7 +215,7 @@ fn with_new_token(peers: &Peers) -> Outcome {
     }
 }
 
-/// Returns the descriptions by those members of this member's cluster that have a quorum.
+/// Returns the descriptions from those peers that belong to this member's cluster and have a quorum.
 fn quorum(peers: &Peers) -> impl Iterator<Item = &View> {
     let views = peers.views().map(|(_, view)| view);
     views.filter(|view| view.has_quorum && view.cluster_id == peers.own.cluster_id)

@@ -131,7 +131,7 @@ fn disks() -> Vec<Disk> {
                 cluster: *cluster,
                 has_own_instance: bits & 1 != 0,
                 is_due_to_rejoin: bits >= 6,
-                token: [Token::Spent, Token::Recorded, Token::New][bits / 2 % 3],
+                token: [Token::UsedOrAbsent, Token::Recorded, Token::New][bits / 2 % 3],
             }));
         }
     }
@@ -259,7 +259,7 @@ fn the_invariants_hold_for_all_facts() {
             Outcome::SetAside { is_outdated: true } => {
                 matches!(disk.mark, Some(Mark::OldCopy(_)))
                     && has_own_quorum
-                    && any_view(facts, View::has_outlived_member)
+                    && any_view(facts, View::knows_or_removed_member)
                     && flags.self_heal
             }
             Outcome::SetAside { is_outdated: false } => {
@@ -282,7 +282,7 @@ fn the_invariants_hold_for_all_facts() {
                     && (disk.data == Data::None || disk.mark.is_some() || disk.token == Token::New)
             }
             Outcome::Wait(_, problem) | Outcome::Exit(problem) => !problem.text.is_empty(),
-            Outcome::FinishMove | Outcome::RecordToken | Outcome::RecordCluster => true,
+            Outcome::FinishAdoption | Outcome::RecordToken | Outcome::RecordCluster => true,
         };
         assert!(holds, "{outcome:?} for {facts:#?}");
         // Evidence is recorded before the member acts on it, so that silence cannot erase it.
@@ -302,8 +302,8 @@ fn follow(facts: &mut Facts, outcome: Outcome) {
     let running = |id, has_run| Some(peers([PeerState::Member(view(true, Some(id), has_run))]));
     match outcome {
         Outcome::Ask => facts.peers = Some(peers([PeerState::Silent("refused".into())])),
-        Outcome::Adopt | Outcome::FinishMove => disk.data = Data::Used,
-        Outcome::Resume => (disk.mark, disk.token) = (None, Token::Spent),
+        Outcome::Adopt | Outcome::FinishAdoption => disk.data = Data::Used,
+        Outcome::Resume => (disk.mark, disk.token) = (None, Token::UsedOrAbsent),
         Outcome::RecordToken => disk.token = Token::Recorded,
         Outcome::RecordCluster => disk.cluster = Evidence::Reported,
         Outcome::Discard | Outcome::SetAside { .. } => {
@@ -345,7 +345,7 @@ fn empty(flags: Flags, state: PeerState) -> Facts {
         cluster: Evidence::None,
         has_own_instance: false,
         is_due_to_rejoin: false,
-        token: Token::Spent,
+        token: Token::UsedOrAbsent,
     };
     Facts {
         disk,
@@ -353,6 +353,35 @@ fn empty(flags: Flags, state: PeerState) -> Facts {
         peers: Some(peers([state])),
         waited: Duration::ZERO,
     }
+}
+
+/// The example of the module documentation.
+#[test]
+fn a_member_has_lost_its_disk() {
+    let self_heal = Flags {
+        self_heal: true,
+        ..Flags::default()
+    };
+    let mut facts = empty(
+        self_heal,
+        PeerState::Member(view(true, Some(OWN.member_id), true)),
+    );
+    let running = facts.peers.take();
+    assert!(matches!(decide(&facts), Outcome::Ask));
+    facts.peers.clone_from(&running);
+    assert!(matches!(decide(&facts), Outcome::RecordCluster));
+    facts.disk.cluster = Evidence::Reported;
+    assert!(matches!(decide(&facts), Outcome::Replace { old: OWN, .. }));
+
+    facts.peers = Some(peers([PeerState::Silent("refused".into())]));
+    assert!(matches!(decide(&facts), Outcome::Wait(..)));
+    facts.disk.cluster = Evidence::None;
+    assert!(matches!(decide(&facts), Outcome::Bootstrap));
+
+    (facts.peers, facts.disk.cluster, facts.flags) = (running, Evidence::Reported, Flags::default());
+    assert!(matches!(decide(&facts), Outcome::Exit(_)));
+    (facts.peers, facts.disk.data) = (None, Data::Used);
+    assert!(matches!(decide(&facts), Outcome::Run));
 }
 
 #[test]
@@ -434,7 +463,7 @@ fn a_token_waits_for_an_election_and_takes_effect_once_the_others_have_resumed()
             "Resume",
         ),
         (Token::Recorded, old_copy.clone(), vec![own(true, true)], "Resume"),
-        (Token::Spent, old_copy, vec![own(true, true)], "Exit"),
+        (Token::UsedOrAbsent, old_copy, vec![own(true, true)], "Exit"),
     ] {
         let mut facts = empty(Flags::default(), PeerState::Empty);
         (facts.disk.data, facts.disk.token, facts.disk.mark, facts.peers) =
@@ -496,7 +525,7 @@ fn a_new_replica_joins_only_as_a_learner() {
                 },
                 has_own_instance: false,
                 is_due_to_rejoin: false,
-                token: Token::Spent,
+                token: Token::UsedOrAbsent,
             },
             flags: Flags {
                 joins_existing: true,

@@ -1,6 +1,14 @@
-//! The startup decision of a member without data. It bootstraps a cluster, takes the ids that were added for
-//! it (`--initial-cluster-state=existing`), has its lost predecessor replaced (`--self-heal`), or adds itself
-//! (`--self-add`).
+//! The startup decision for a member whose data directory is empty.
+//!
+//! An empty directory can mean that the cluster is new, that the member is new, or that the member has lost
+//! its data. Only the peers can tell which. Depending on their responses and on its flags, the member does
+//! one of these things:
+//!
+//! * It bootstraps a new cluster, if nothing shows that the cluster exists.
+//! * It joins under the id that `member add` created for it (`--initial-cluster-state=existing`).
+//! * It has the cluster replace its former id by a new one (`--self-heal`).
+//! * It adds itself (`--self-add`).
+//! * It waits or exits, with advice for the operator.
 
 use std::time::Duration;
 
@@ -14,7 +22,8 @@ use crate::base::escape::shell_word;
 use crate::data::data_dir::Identity;
 use crate::frontend::http::wait::Reason;
 
-/// Time for which a joiner without `--self-heal` keeps asking. Source: etcd's timeout for one peer.
+/// Time for which a joining member without `--self-heal` keeps asking its peers. Source: etcd's timeout for
+/// one peer.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time for which a member without data waits for its own peer URLs to resolve. Source: etcd's
@@ -28,6 +37,8 @@ const NEVER_BOOTSTRAPS: &str = "this member's cluster is known to exist (see `me
 const ONLY_ETCDS_COPY: &str = "the data directory has `member.etcd`, and no `member` directory with data. Run `kelson leave \
     --undo` to use etcd's old data, or move `member.etcd` away to start empty";
 
+/// Decides for an empty directory. Evidence that the cluster exists is recorded before it is acted on, so
+/// that it survives if the peers stop responding.
 pub(super) fn decide(facts: &Facts) -> Outcome {
     let Facts { disk, flags, .. } = facts;
     match &facts.peers {
@@ -39,15 +50,19 @@ pub(super) fn decide(facts: &Facts) -> Outcome {
         Some(peers) if disk.cluster == Evidence::None && shows_cluster(facts, peers) => {
             Outcome::RecordCluster
         }
-        Some(peers) if flags.joins() => give_up_late(facts, peers, as_joiner(facts, peers)),
-        Some(peers) => as_founder(facts, peers),
+        Some(peers) if flags.joins() => exit_after_timeout(facts, peers, as_joiner(facts, peers)),
+        Some(peers) => as_initial_member(facts, peers),
     }
 }
 
-/// Whether a peer proves that this member must never bootstrap a cluster.
+/// Whether a peer proves that this member's cluster exists, so that the member must never bootstrap it.
 ///
-/// As in etcd, only its own ids prove that to a plain founder, so that a new token gives a new cluster. One
-/// that heals itself is recognized by its URLs, and also gives way to a cluster that runs without it.
+/// For a member without a flag to join, only a cluster with its own ids is such proof. As in etcd, a new
+/// `--initial-cluster-token` changes the ids, and so gives a new cluster.
+///
+/// A member that may join is recognized by its URLs, whatever the ids. With `--self-heal` alone, a cluster
+/// that runs without the member's ids is proof too. If any peer has a quorum, the peers without one are
+/// ignored.
 fn shows_cluster(Facts { flags, .. }: &Facts, peers: &Peers) -> bool {
     let has_quorum = peers.views().any(|(_, view)| view.has_quorum);
     peers.all.iter().any(|peer| match &peer.state {
@@ -66,9 +81,10 @@ fn shows_cluster(Facts { flags, .. }: &Facts, peers: &Peers) -> bool {
     })
 }
 
-fn as_founder(Facts { disk, flags, .. }: &Facts, peers: &Peers) -> Outcome {
+/// Decides for a member that has no flag to join, and so can only bootstrap.
+fn as_initial_member(Facts { disk, flags, .. }: &Facts, peers: &Peers) -> Outcome {
     if disk.cluster == Evidence::None {
-        return beside_etcd(peers).unwrap_or(Outcome::Bootstrap);
+        return wait_for_etcd_peer(peers).unwrap_or(Outcome::Bootstrap);
     }
     let text = lost_state(peers.own.member_id, "a peer", "this data directory was empty");
     let text = if flags.forces {
@@ -79,9 +95,9 @@ fn as_founder(Facts { disk, flags, .. }: &Facts, peers: &Peers) -> Outcome {
     Outcome::Exit(problem(Remedy::OwnDirectoryOrReplace, text))
 }
 
-/// Returns the wait for a peer that has etcd's data, if there is one. Neither can be a member of the other's
-/// cluster.
-fn beside_etcd(peers: &Peers) -> Option<Outcome> {
+/// Returns a wait if a peer has etcd's data. An empty Kelson member cannot join that peer's cluster, and must
+/// not bootstrap a second cluster next to it.
+fn wait_for_etcd_peer(peers: &Peers) -> Option<Outcome> {
     let peer = peers
         .all
         .iter()
@@ -97,8 +113,9 @@ fn beside_etcd(peers: &Peers) -> Option<Outcome> {
     ))
 }
 
-/// Turns the wait of a member that does not heal itself into a failure once etcd would have given up.
-fn give_up_late(Facts { flags, waited, .. }: &Facts, peers: &Peers, outcome: Outcome) -> Outcome {
+/// Turns a wait into an exit once etcd would have given up, or at once if there is no peer to ask. A member
+/// with `--self-heal` waits indefinitely.
+fn exit_after_timeout(Facts { flags, waited, .. }: &Facts, peers: &Peers, outcome: Outcome) -> Outcome {
     let is_resolving = matches!(
         peers.newest(),
         Some((
@@ -122,24 +139,31 @@ fn give_up_late(Facts { flags, waited, .. }: &Facts, peers: &Peers, outcome: Out
     }
 }
 
+/// Decides for a member that takes its ids from its peers: one with `--initial-cluster-state=existing` or
+/// `--self-heal`.
 fn as_joiner(facts: &Facts, peers: &Peers) -> Outcome {
     let has_quorum = peers.views().any(|(_, view)| view.has_quorum);
-    let wait_for_etcd = if has_quorum { None } else { beside_etcd(peers) };
+    let wait_for_etcd = if has_quorum {
+        None
+    } else {
+        wait_for_etcd_peer(peers)
+    };
     let outcome = match (wait_for_etcd, peers.newest()) {
         (Some(wait), _) => wait,
         (None, Some((url, view))) => in_cluster(facts, peers, url, view),
-        (None, None) if facts.flags.joins_existing => no_peer(
+        (None, None) if facts.flags.joins_existing => wait_for_peers(
             peers,
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
             "",
         ),
         (None, None) if facts.disk.cluster != Evidence::None => {
-            no_peer(peers, "no peer responds", &format!(", but {NEVER_BOOTSTRAPS}"))
+            wait_for_peers(peers, "no peer responds", &format!(", but {NEVER_BOOTSTRAPS}"))
         }
         (None, None) => bootstrap(facts, peers),
     };
     match outcome {
-        // It would be added, fail to force a cluster, and keep the next member from being added.
+        // With `--force-new-cluster`, the member would be added and then fail to start. The cluster would be
+        // left with a member that never runs, which blocks the addition of the next one.
         Outcome::Join(_) | Outcome::Add { .. } | Outcome::Replace { .. } if facts.flags.forces => {
             let text = "this member has no data, and joins only without --force-new-cluster";
             Outcome::Wait(Reason::NothingToForce, problem(Remedy::RemoveForce, text))
@@ -148,11 +172,12 @@ fn as_joiner(facts: &Facts, peers: &Peers) -> Outcome {
     }
 }
 
-/// The cluster may be new. With `--self-add`, silence is not enough: every listed member must respond.
+/// Decides for a member that may be starting a new cluster. With `--self-add`, silent peers are not enough
+/// evidence that the cluster is new, so every listed member must respond first.
 fn bootstrap(facts: &Facts, peers: &Peers) -> Outcome {
     let is_missing = |state: &PeerState| matches!(state, PeerState::Silent(_) | PeerState::Joining);
     match facts.flags.self_add && peers.all.iter().any(|peer| is_missing(&peer.state)) {
-        true => no_peer(
+        true => wait_for_peers(
             peers,
             "with --self-add, a new cluster needs every member of --initial-cluster",
             "",
@@ -162,7 +187,7 @@ fn bootstrap(facts: &Facts, peers: &Peers) -> Outcome {
 }
 
 /// Returns a wait whose text has the peers' states between `before` and `after`.
-fn no_peer(peers: &Peers, before: &str, after: &str) -> Outcome {
+fn wait_for_peers(peers: &Peers, before: &str, after: &str) -> Outcome {
     let states: Vec<String> = peers
         .all
         .iter()
@@ -179,7 +204,7 @@ fn no_peer(peers: &Peers, before: &str, after: &str) -> Outcome {
     )
 }
 
-/// Decides by the description from `url`.
+/// Decides from `view`, the description of a running cluster that the peer at `url` has given.
 ///
 /// Unlike etcd, it does not require `--initial-cluster` to list exactly the cluster's members: a joiner must
 /// still be able to start if another member was added or removed meanwhile.
@@ -193,13 +218,15 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
         );
         return Outcome::Exit(problem(Remedy::Upgrade, text));
     }
-    // An unconfirmed description may be outdated, and a member that heals itself waits for the operator.
-    let object = |reason, problem| match view.has_quorum && !flags.self_heal {
+    // Exit over a problem only if it is certain. A description without a quorum may be outdated, and a member
+    // with `--self-heal` always waits for the operator instead of exiting.
+    let exit_or_wait = |reason, problem| match view.has_quorum && !flags.self_heal {
         true => Outcome::Exit(problem),
         false => Outcome::Wait(reason, problem),
     };
     let (url, cluster_id) = (url.to_owned(), view.cluster_id);
-    // An instance that has been a member was removed since.
+    // If this instance has been a member and is not listed now, an operator has removed it. It must not undo
+    // that.
     let may_add = flags.self_add && !disk.has_own_instance;
     let (member_id, is_voter, has_run) = match &view.listing {
         Listing::As {
@@ -212,7 +239,7 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
             let text = "the cluster has no quorum, so this member cannot add itself yet";
             return Outcome::Wait(Reason::NoQuorum, problem(Remedy::StartPeers, text));
         }
-        Listing::Absent => return object(Reason::NotAMember, not_a_member(facts, peers, view, "")),
+        Listing::Absent => return exit_or_wait(Reason::NotAMember, not_a_member(facts, peers, view, "")),
         Listing::Unresolved(cause) => {
             return Outcome::Wait(
                 Reason::NotAMember,
@@ -220,23 +247,25 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
             );
         }
     };
-    // A voter that has run may be a replica that was promoted on purpose.
+    // A replica must not join as a voter. But if the voter has run before, it may be a replica that was
+    // promoted on purpose.
     if flags.replica && !has_run && (is_voter || view.joining_voters.contains(&member_id)) {
-        return object(Reason::NotAMember, listed_as_voter(facts, member_id));
+        return exit_or_wait(Reason::NotAMember, listed_as_voter(facts, member_id));
     }
     let listed = Identity {
         member_id,
         cluster_id,
     };
-    // Once the cluster is known, only a quorum can let this member in: a single peer may have lost its data
-    // too.
+    // Once the cluster is known to exist, only a quorum can let this member in, because a single peer may
+    // have lost its data too.
     let may_be_new = disk.cluster == Evidence::None;
-    let is_founder = may_be_new && !flags.joins_existing && listed == peers.own;
+    let is_initial_member = may_be_new && !flags.joins_existing && listed == peers.own;
     match (has_run, view.has_quorum) {
-        (false, true) if is_founder => Outcome::Bootstrap,
-        (false, false) if is_founder => bootstrap(facts, peers),
+        (false, true) if is_initial_member => Outcome::Bootstrap,
+        (false, false) if is_initial_member => bootstrap(facts, peers),
         (false, true) => Outcome::Join(listed),
-        // A founding member that has never run may be what the quorum is waiting for.
+        // A voter that has never run may be the very member that the cluster needs for its quorum, so it
+        // cannot wait for one.
         (false, false) if is_voter && may_be_new => Outcome::Join(listed),
         (true, true) if flags.self_heal => Outcome::Replace { url, old: listed },
         (true, _) if !flags.self_heal => {
@@ -250,7 +279,7 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
                     ""
                 }
             );
-            object(Reason::NoQuorum, problem(Remedy::OwnDirectoryOrReplace, text))
+            exit_or_wait(Reason::NoQuorum, problem(Remedy::OwnDirectoryOrReplace, text))
         }
         _ => {
             let text = format!(
@@ -262,7 +291,7 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
     }
 }
 
-/// Returns the problem of a replica that would change the quorum if it joined.
+/// Returns the problem of a member with `--replica` that the cluster has added as a voter.
 fn listed_as_voter(Facts { flags, .. }: &Facts, member_id: u64) -> Problem {
     let text = format!(
         "this member has --replica, but was added as a voter. Run `kelson member remove {member_id:x}` and then `kelson member \
@@ -273,6 +302,8 @@ fn listed_as_voter(Facts { flags, .. }: &Facts, member_id: u64) -> Problem {
     problem(Remedy::AddMember, text)
 }
 
+/// Returns the problem of a member that the cluster does not list. The text starts with etcd's wording for
+/// that error.
 fn not_a_member(Facts { flags, .. }: &Facts, peers: &Peers, view: &View, cause: &str) -> Problem {
     let finding = match view.members == peers.listed {
         true => "PeerURLs: no match found for existing member",

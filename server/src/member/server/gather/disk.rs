@@ -1,4 +1,8 @@
-//! Reads what a data directory holds, without the encryption keys. Every call blocks.
+//! Reads the facts about the data directory for the startup decision. It needs no encryption keys. Every call
+//! blocks.
+//!
+//! To *claim* a directory means to create and lock Kelson's files in it. That must not happen while it holds
+//! etcd's data or an unfinished operation, so those cases are recognized first, by [`before_claim`].
 
 use std::sync::Arc;
 
@@ -12,7 +16,7 @@ use crate::data::marks::Marks;
 use crate::import::{adoption, restore};
 use crate::member::server::decision::{Data, Disk, Evidence, Mark, Token};
 
-/// Returns the facts of a directory that is not this member's to claim yet, or `None` for any other. It
+/// Returns the facts about a directory that must not be claimed yet, or `None` for any other directory. It
 /// changes nothing.
 pub(in crate::member::server) fn before_claim(config: &Config) -> Option<Disk> {
     let (mut cluster, has_member) = (
@@ -22,7 +26,7 @@ pub(in crate::member::server) fn before_claim(config: &Config) -> Option<Disk> {
     let data = if let Err(fault) = restore::refuse_unfinished(&config.data_dir) {
         Data::Unusable(fault.to_string())
     } else if is_bbolt(&adoption::etcd_paths(config).0).unwrap_or(false) {
-        // The claim reports a failed lookup.
+        // If the lookup failed, this branch is skipped, and the claim reports the error.
         Data::Etcd
     } else if has_member || !adoption::has_kept_files(config) {
         return None;
@@ -38,7 +42,7 @@ pub(in crate::member::server) fn before_claim(config: &Config) -> Option<Disk> {
         cluster,
         has_own_instance: false,
         is_due_to_rejoin: false,
-        token: Token::Spent,
+        token: Token::UsedOrAbsent,
     })
 }
 
@@ -57,8 +61,8 @@ pub(in crate::member::server) fn claimed(settings: &Settings, data_dir: &DataDir
         .as_ref()
         .map(|self_add| marks.has_instance(&self_add.instance));
     let token = match (&settings.later.restored, marks.token()?) {
-        (None, _) => Token::Spent,
-        (Some(given), Some(seen)) if *given == seen.value && seen.has_resumed => Token::Spent,
+        (None, _) => Token::UsedOrAbsent,
+        (Some(given), Some(seen)) if *given == seen.value && seen.has_resumed => Token::UsedOrAbsent,
         (Some(given), Some(seen)) if *given == seen.value => Token::Recorded,
         (Some(_), _) => Token::New,
     };
@@ -77,18 +81,21 @@ pub(in crate::member::server) fn claimed(settings: &Settings, data_dir: &DataDir
     })
 }
 
-/// Whether this run obeys the record of its removal. Any other asks its peers, and may make the directory a
-/// member again.
+/// Whether this start respects a recorded removal without asking the peers. That is so only with
+/// `--self-add-instance`, and without `--force-new-cluster`. Any other start contacts its peers, and may make
+/// the directory a member again.
 fn obeys_removal(settings: &Settings) -> bool {
     let flags = super::flags(settings);
     flags.has_instance && !flags.forces
 }
 
-/// Returns the incarnation records, which are empty if they cannot be read.
+/// Returns the member's records of its own and its peers' earlier runs. They are empty if they cannot be
+/// read.
 pub(in crate::member::server) fn records(config: &Config) -> Records {
     offline::records(Arc::new(config.disk()), &config.data_dir).unwrap_or_default()
 }
 
+/// Returns the problem that an earlier run recorded in the directory, if there is one.
 fn mark(settings: &Settings) -> Result<Option<Mark>, Fault> {
     let config = &settings.config;
     let (disk, member) = (Arc::new(config.disk()), config.data_dir.join("member"));

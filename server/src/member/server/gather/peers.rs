@@ -1,4 +1,4 @@
-//! [`PeerProbe`]: asks what runs at the peers' URLs, be it Kelson or etcd.
+//! [`PeerProbe`]: finds out what runs at the peers' URLs, for the startup decision. A peer can be a Kelson member, an etcd member, or not respond at all.
 
 use std::io;
 use std::time::Duration;
@@ -19,28 +19,30 @@ use crate::data::data_dir::Identity;
 use crate::import::adoption::etcd_peer;
 use crate::member::server::decision::{Listing, Peer, PeerState, Peers, View};
 
-/// The peers to ask, and who asks.
+/// The URLs to ask, and the identity of the member that asks.
 #[derive(Clone)]
 pub(in crate::member::server) struct PeerProbe {
     own: Identity,
     name: String,
-    /// Sorted.
+    /// This member's own peer URLs, sorted.
     peer_urls: Vec<String>,
     /// The number of members in `--initial-cluster`.
     listed: usize,
-    /// The URLs whose silence counts.
+    /// The URLs of the known peers. One that does not respond is reported as silent.
     urls: Vec<String>,
-    /// The URLs that count only if they describe a cluster.
+    /// Additional URLs to try. They are reported only if a cluster member responds there.
     seeds: Vec<String>,
     self_heal: bool,
     self_add: bool,
+    /// The value of `--restored`.
     token: Option<String>,
-    /// Whether the first description that a quorum has confirmed ends a round.
+    /// Whether to stop waiting for the other peers once one has responded with a quorum.
     needs_one_quorum: bool,
     timeout: Duration,
 }
 
-/// Returns the time for a dial, a TLS handshake and the peer's read barrier.
+/// Returns the timeout of one request, which covers a dial, a TLS handshake and the peer's confirmation of
+/// its quorum.
 pub(in crate::member::server) fn request_timeout(config: &Config) -> Duration {
     4 * config.cluster.election_timeout + Duration::from_secs(1)
 }
@@ -69,15 +71,16 @@ impl PeerProbe {
             needs_one_quorum: true,
             ..Self::new(settings, own, urls_where(false), former_peers.to_vec())
         };
-        // A founder must not be slow to start beside hosts that are still down. Its node checks each peer
-        // that it meets.
+        // A member that bootstraps uses a short timeout, because the other hosts are often still down. That
+        // is safe, since its node checks each peer again when it connects.
         if !super::flags(settings).joins() {
             probe.timeout = settings.config.cluster.election_timeout + Duration::from_secs(1);
         }
         probe
     }
 
-    /// Returns the probe of the member `own`, which has recorded `urls` of its peers. Its flags may be newer.
+    /// Returns the probe of the member `own`, whose data directory has recorded the peer `urls`. The URLs in
+    /// `--initial-cluster` are tried too, because they may be newer.
     pub(in crate::member::server) fn with_data(
         settings: &Settings,
         own: Identity,
@@ -206,7 +209,8 @@ impl PeerProbe {
     async fn kelson_at(&self, transport: &dyn Transport, url: &str) -> io::Result<PeerState> {
         let description = match describe_member(transport, url).await {
             Ok(description) => description,
-            // A member that has yet to adopt its data closes the connection, and responds only to this.
+            // A member that has not converted etcd's data yet closes the connection on that request. It
+            // responds only to the request of the adoption protocol.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 let reply = exchange::ask(transport, url)
                     .await
