@@ -1,4 +1,8 @@
-//! [`Campaign`]: the task that runs the election timer and makes openraft campaign when it is due.
+//! [`Campaign`]: the task that starts this member's elections.
+//!
+//! openraft's own election timer is disabled. This task gathers the current [`Situation`], asks the [`Timer`]
+//! when to campaign, and tells openraft to do so at that time. It starts only once the member is admitted, so
+//! a member that may have lost its disk never campaigns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +54,8 @@ impl Campaign {
         let mut was_saving = false;
         loop {
             let now = Instant::now();
-            // openraft's metrics show a vote only after its fsync, which is too late to hold back the next
-            // campaign.
+            // Read the vote from `vote_state`. openraft's metrics show it only after its fsync, which is too
+            // late to hold back the next campaign.
             let save = *votes.borrow_and_update();
             if let Some(vote) = &save.vote {
                 timer.observe_vote(vote, now);
@@ -110,6 +114,7 @@ impl Campaign {
             .map(position)
     }
 
+    /// Starts an election, unless this member was restored and a peer has a newer copy of the data.
     async fn stand(&self, situation: &Situation) {
         let members = self.context.directory.members();
         let last_log = self.last_log();
@@ -136,7 +141,8 @@ impl Campaign {
         if let Some(followed) = self.vote_state.followed(self.context.id) {
             release_openraft_lease(&self.raft, followed).await;
         }
-        // A single voter needs no pre-vote. An error is the core's end, which closes its metrics too.
+        // A single voter needs no pre-vote. An error means that the core has stopped, which also ends the
+        // loop in `run`.
         drop(self.raft.trigger().elect(!situation.alone).await);
     }
 }

@@ -1,13 +1,13 @@
-//! [`Precedence`]: breaks the tie between members whose pre-votes cross.
+//! [`Precedence`]: breaks the tie between members that send each other pre-vote requests at the same time.
 //!
 //! Members campaign one after another, but a stall of their processes can make several of them due at the
 //! same moment. They would grant each other's pre-votes and then split the vote, which costs another election
 //! timeout.
 //!
 //! So a member yields to a rival with a longer log, or with an equal log and an earlier turn. It waits
-//! briefly, and then repeats its own pre-vote, which the rival refuses if it has become a candidate. A member
-//! refuses no request for this, and repeats each of its own only once. A rival that cannot win therefore
-//! delays the election, and never prevents it.
+//! briefly, and then repeats its own pre-vote, which the rival refuses if it has become a candidate. Yielding
+//! never makes a member refuse a request, and each pre-vote is repeated only once. A rival that cannot win
+//! therefore only delays the election.
 
 use std::cmp::Reverse;
 
@@ -34,7 +34,7 @@ impl Turn {
     }
 }
 
-/// Until when this member yields to a rival.
+/// The time until which this member yields to a rival.
 #[derive(Default)]
 pub(crate) struct Precedence {
     yields_until: Mutex<Option<Instant>>,
@@ -52,7 +52,8 @@ impl Precedence {
         let claim = |(member, last_log)| (last_log, Reverse(Turn::of(member, health)));
         if claim(rival) > claim(own) {
             let timeout = health.election_timeout;
-            // A measurement across a pause or a partition says nothing about the link.
+            // A round trip that was measured across a pause or a partition can be arbitrarily long, so it is
+            // capped.
             let round_trip = health.longest_round_trip().min(timeout);
             *self.yields_until.lock() = Some(Instant::now() + timeout * YIELD_PERCENT / 100 + round_trip);
         }

@@ -16,8 +16,8 @@ use crate::election::tenure::Contact;
 /// Time without an accepted heartbeat after which a follower is silent, in election timeouts.
 const SILENT_TIMEOUTS: u32 = 2;
 
-/// Time without progress after which the entries for a follower count as lost, in election timeouts of at
-/// least a second. A connection needs up to five to show that it is slow and not stuck.
+/// Time without progress after which the entries for a follower count as lost, in election timeouts (of at
+/// least one second each). A connection needs up to five of them to show that it is slow and not stuck.
 const STUCK_TIMEOUTS: u32 = 7;
 
 /// How far replication to one follower has come, at one tick.
@@ -25,15 +25,16 @@ const STUCK_TIMEOUTS: u32 = 7;
 pub(super) struct Progress {
     /// The index up to which the follower has acknowledged the log.
     pub(super) acknowledged: Option<u64>,
-    /// Whether the leader has entries behind that index, and a working disk to read them from.
+    /// Whether the leader has entries after that index, and a working disk to read them from.
     pub(super) has_waiting_entries: bool,
     /// Whether bytes of entries or of a snapshot are reaching the follower.
     pub(super) is_receiving: bool,
-    /// Whether the link is holding back an append for seconds.
+    /// Whether the link has so little bandwidth that an append takes seconds.
     pub(super) is_narrow: bool,
 }
 
-/// The evidence about one follower. The election counts as its first response.
+/// The counters for one follower. They start at zero, as if it had just responded, because the leader has
+/// just been elected.
 #[derive(Clone, Copy, Default)]
 struct Follower {
     acknowledged: Option<u64>,
@@ -80,7 +81,8 @@ impl Followers {
     pub(super) fn tick(&mut self, peers: impl Iterator<Item = (u64, Progress)>) {
         let count = |(peer, now): (u64, Progress)| {
             let before = self.peers.get(&peer).copied().unwrap_or_default();
-            // Entries that wait while the heartbeats fail too say nothing about large packets or bandwidth.
+            // Count waiting entries only while heartbeats get through. Otherwise the link is simply down, and
+            // the wait says nothing about large packets or bandwidth.
             let is_waiting = now.has_waiting_entries
                 && now.acknowledged <= before.acknowledged
                 && before.unanswered < self.election_ticks;

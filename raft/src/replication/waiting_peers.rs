@@ -1,8 +1,12 @@
 //! Decides which commit notifications can wait to share the next append.
 //!
-//! A notification of its own costs the leader a send and the follower a wake-up. It is sent immediately if a
+//! A follower applies an entry only once it learns that the entry is committed. Every append carries the
+//! commit index, and a *commit notification* is an append without entries that carries only that.
+//!
+//! A separate notification costs the leader a send and the follower a wake-up. It is sent immediately if a
 //! client of that follower waits for it, as any watcher does, or if no append is likely to follow soon.
-//! Otherwise only the follower's serializable reads see the delay, which is at most [`COMMIT_NOTIFY_DELAY`].
+//! Otherwise it is delayed, and only the follower's serializable reads notice, by at most
+//! [`COMMIT_NOTIFY_DELAY`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;

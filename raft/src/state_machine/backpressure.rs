@@ -1,9 +1,10 @@
 //! [`Backpressure`]: slows apply gradually while the database falls behind.
 //!
-//! Unwritten records leave memory only when a whole step of the storage thread ends, which under overload
-//! takes up to a second. If apply ran at full speed into [`UNWRITTEN_BYTES_MAX`], every client would wait for
-//! that long. Short pauses that grow with the backlog hold apply at the database's pace instead, and the
-//! write queue then sees a steady latency.
+//! Applied records stay in memory until the storage thread has written them to the database. They leave it
+//! only when a whole step of that thread ends, which under overload takes up to a second. If apply ran at
+//! full speed into [`UNWRITTEN_BYTES_MAX`], it would stop there, and every client would wait for that long.
+//! Short pauses that grow with the backlog hold apply at the database's pace instead, so clients see a steady
+//! latency.
 
 use std::time::Duration;
 
@@ -12,8 +13,9 @@ use kelson_storage::limits::UNWRITTEN_BYTES_MAX;
 /// Unwritten bytes up to which apply never pauses.
 const FREE_BYTES: usize = UNWRITTEN_BYTES_MAX / 4;
 
-/// The rate that the pauses allow halfway between [`FREE_BYTES`] and the limit, in bytes per second. It falls
-/// to zero at the limit, so its value only decides at which backlog a given disk settles.
+/// The rate that the pauses allow when the backlog is halfway between [`FREE_BYTES`] and the limit, in bytes
+/// per second. The allowed rate falls to zero at the limit, so this value only decides at which backlog a
+/// given disk settles.
 const HALFWAY_BYTES_PER_SECOND: f64 = 128.0 * 1024.0 * 1024.0;
 
 /// Shortest pause, which is the resolution of the timer. Shorter ones are added up.
@@ -22,7 +24,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Longest pause. Apply does not notice if the backlog shrinks meanwhile.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// The backlog that apply last saw, and the pause that it owes.
+/// The backlog at the previous call, and the sum of the pauses that were too short to take so far.
 #[derive(Default)]
 pub(super) struct Backpressure {
     unwritten: usize,

@@ -133,8 +133,9 @@ impl StateMachine {
         }
     }
 
-    /// Keeps the state at `own` under another name, before a snapshot from after a restore replaces it.
-    /// Unlike the log, a snapshot does not show whether the restored cluster has this member's writes.
+    /// Keeps the database, which is at position `own`, under another name before it is replaced by a snapshot
+    /// from a restored cluster. It may hold the only copy of writes that the restore lost, and a snapshot
+    /// does not show whether that is so.
     async fn keep_database(&mut self, own: LogPosition) -> io::Result<()> {
         let stopped = || io::Error::other("the storage thread has stopped");
         self.storage.checkpoint().await.ok_or_else(stopped)?;
@@ -169,7 +170,8 @@ impl StateMachine {
     /// handles a crash between any two of these steps.
     pub(super) async fn install(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
         let SnapshotData::Received(received, index) = data else {
-            // openraft offers our own checkpoint back at start; the store was opened from it.
+            // At startup openraft passes this member's own checkpoint back. The store was opened from it, so
+            // there is nothing to do.
             return Ok(());
         };
         let metrics = self.metrics.clone();
@@ -205,7 +207,8 @@ impl StateMachine {
                 fail_point!("raftAfterApplySnap");
                 let durable = store.applied();
                 if let Some(at) = durable {
-                    // While the storage thread is excluded: its next step reports this position.
+                    // Record this while the storage thread is locked out. Its next step reports this position
+                    // as durable, which would otherwise be ahead of the applied mark.
                     log.watermarks().restored(at.index);
                 }
                 let mut checkpointer = store.checkpointer();

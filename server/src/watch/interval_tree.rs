@@ -19,6 +19,7 @@ pub(crate) struct IntervalTree {
     nodes: Vec<Node>,
     free: Vec<u32>,
     root: Link,
+    /// The state of the generator of priorities.
     chance: u64,
 }
 
@@ -69,7 +70,7 @@ impl IntervalTree {
         }
     }
 
-    /// Calls `visit` with every watcher whose range holds `key`.
+    /// Calls `visit` with every watcher whose range contains `key` (a stabbing query).
     pub(crate) fn stab(&self, key: &[u8], visit: &mut impl FnMut(Slot)) {
         self.stab_below(self.root, key, visit);
     }
@@ -78,10 +79,12 @@ impl IntervalTree {
         let Some(node) = link.map(|at| self.node(at)) else {
             return;
         };
+        // No range in this subtree ends after the key.
         if !is_before_end(key, self.node(node.furthest).end.as_ref()) {
             return;
         }
         self.stab_below(node.left, key, visit);
+        // This range starts after the key, and so do all in the right subtree.
         if node.start.as_ref() > key {
             return;
         }
@@ -205,7 +208,7 @@ impl IntervalTree {
         at
     }
 
-    /// Xorshift: cheap, never zero, the same in every run.
+    /// Returns the next number of a xorshift generator, which is the same in every run.
     fn next_priority(&mut self) -> u64 {
         self.chance ^= self.chance << 13;
         self.chance ^= self.chance >> 7;

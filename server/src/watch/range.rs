@@ -44,7 +44,7 @@ impl WatchedRange {
         Ok(Self::Range(Box::new(Interval { start, end })))
     }
 
-    /// Returns the same keys as the store names them.
+    /// Returns the same keys as a [`Span`], the type that the store uses.
     pub(crate) fn span(&self) -> Span<'_> {
         match self {
             Self::Key(key) => Span::Key(key),

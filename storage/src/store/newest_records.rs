@@ -1,27 +1,31 @@
 //! [`NewestRecords`]: reduces a scan of rows to the newest record of each key, in key order.
 //!
-//! Records are sorted in runs of bounded size, which are merged at the end. For millions of keys that is
-//! several times faster than a map, in which each step is a cache miss.
+//! Recovery reads rows in revision order, but builds the index from entries in key order. Records are
+//! therefore sorted in *runs* of bounded size, which are merged at the end. For millions of keys that is
+//! several times faster than inserting into a map, in which each step is a cache miss.
 
 use std::ops::Range;
 
 use super::sorted_runs::{Merge, Run};
 use crate::mvcc::index::KeyMeta;
 
-/// Most records that are sorted at a time. Each takes about 120 bytes meanwhile, without its key.
+/// Maximum number of records that are sorted at a time. Each takes about 120 bytes during the sort, without
+/// its key.
 const RUN_RECORDS_MAX: usize = if cfg!(test) { 8 } else { 64 * 1024 };
 
-/// Bytes of keys from which the collected records are sorted.
+/// Total size of the collected keys, in bytes, at which they are sorted into a run even if there are fewer
+/// records.
 const RUN_KEY_BYTES: usize = 4 * 1024 * 1024;
 
-/// The runs are merged early once one in this many of their entries is superseded. A higher value saves
-/// memory, and costs more merges.
+/// The runs are merged early once 1/`SUPERSEDED_PART` of their entries are superseded by newer records. A
+/// higher value saves memory, and costs more merges.
 const SUPERSEDED_PART: usize = 3;
 
-/// Bytes of a key that one round of the sort compares.
+/// The number of bytes of a key that one round of the sort compares. They are called a digit, as in a radix
+/// sort.
 const DIGIT_BYTES: usize = 7;
 
-/// Collects records in the order of history. Its runs hold at most 1.5 entries for each key.
+/// Collects records in revision order. Early merges keep its runs at no more than 1.5 entries per key.
 #[derive(Default)]
 pub(super) struct NewestRecords {
     keys: Vec<u8>,
@@ -33,8 +37,8 @@ pub(super) struct NewestRecords {
 }
 
 impl NewestRecords {
-    /// Adds the next record. `supersedes` says whether an earlier one has the same key; it affects only
-    /// memory.
+    /// Adds the next record. `supersedes` is whether an earlier record has the same key. It is only a hint
+    /// for when to merge, so a wrong value cannot change the result.
     pub(crate) fn push(&mut self, key: &[u8], meta: KeyMeta, supersedes: bool) {
         let start = self.keys.len();
         self.keys.extend_from_slice(key);
@@ -80,12 +84,16 @@ impl NewestRecords {
         self.keys.clear();
     }
 
-    /// Sorts by a few bytes at a time, which are held beside each record's number.
+    /// Returns the numbers of the newest unsorted record of each key, in key order.
+    ///
+    /// It sorts by the first digit of each key, and then sorts each group with equal digits by the next
+    /// digit. The digit is stored next to the record's number, so a comparison does not have to fetch the
+    /// key.
     fn newest_in_key_order(&self) -> Vec<usize> {
         let mut order: Vec<(u64, usize)> = (0..self.records.len()).map(|number| (0, number)).collect();
         let mut newest = Vec::new();
-        // Parts of `order` with the length of their keys' common prefix; `None` if they are equal. The first
-        // is on top.
+        // A stack of the groups in `order` that remain to be sorted, with the lowest on top. Each has the
+        // length of its keys' common prefix, or `None` if its keys are all equal.
         let mut parts = vec![(0..order.len(), Some(0))];
         while let Some((part, depth)) = parts.pop() {
             let (mut end, part) = (part.end, &mut order[part]);

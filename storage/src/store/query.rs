@@ -1,4 +1,8 @@
-//! [`RangeQuery`]: one range bound to the state it reads, to be evaluated later and off the applying thread.
+//! [`RangeQuery`]: a range read that is prepared now and carried out later, on any thread.
+//!
+//! A query holds a snapshot of the index, so it sees the keys of one revision however much later it runs.
+//! Streamed responses and the deferred reads of a transaction use it. The records are not part of the
+//! snapshot and a compaction can delete them, so each read is validated afterwards.
 
 use std::fmt;
 use std::sync::Arc;
@@ -38,7 +42,9 @@ struct Query {
     present: u64,
     /// A compaction above this revision may remove records or history that the query needs.
     floor: u64,
+    /// Makes compactions beyond `floor` wait, if the query is pinned.
     pin: Option<Pin>,
+    /// The generation of the store's state, which changes when a snapshot replaces it.
     generation: u64,
 }
 
@@ -51,7 +57,7 @@ impl Query {
 /// The index as a query sees it.
 pub(super) struct Basis {
     pub root: IndexRoot,
-    /// The main revision that `root` shows, possibly only in part.
+    /// The main revision that `root` shows. Within a transaction, `root` may have only its first changes.
     pub present: u64,
     /// The newest main revision that `root` shows in full.
     pub complete: u64,
@@ -135,8 +141,9 @@ impl RangeQuery {
         run: impl FnOnce(&Reading<'_, Unshared<'_>>, &Range, &mut RangeRead) -> Result<T, Fault>,
     ) -> Result<T, ReadError> {
         let query = &*self.0;
-        // A sort by value sends nothing until it has read every record. Other threads would not obey this
-        // thread's budget.
+        // A large sort by value loads its records on several threads, because it can send nothing until it
+        // has read them all. That is not done within a budget that forbids waiting, which the other threads
+        // would not obey.
         let is_large_sort = self
             .value_sort_bytes()
             .is_some_and(|bytes| bytes as u64 >= parallel::BYTES_MIN);
@@ -214,11 +221,12 @@ pub(super) fn named_revision(range: &Range) -> Option<u64> {
         .filter(|revision| *revision > 0)
 }
 
-/// The store's records, with those from the overlay copied. A record in the overlay shares its buffer with
-/// its neighbours, so a slow client would otherwise keep much more memory alive than its records' size.
+/// Loads the store's records, and copies those that come from the overlay. A record in the overlay shares its
+/// buffer with its neighbors, so a slow client would otherwise keep much more memory alive than its records'
+/// size.
 struct Unshared<'a> {
     shared: &'a Shared,
-    /// Whether several threads share a lookup of many records.
+    /// Whether a lookup of many records is split over several threads.
     loads_in_parallel: bool,
 }
 

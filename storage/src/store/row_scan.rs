@@ -1,5 +1,4 @@
-//! [`RowScan`]: derives the in-memory history from rows in revision order. The rows come from the database,
-//! or from a snapshot while it arrives ([`IndexCollector`]).
+//! [`RowScan`]: validates rows in revision order, and derives the history links and index entries from them. Recovery uses it on the rows of the database, and [`IndexCollector`] on those of a snapshot while it arrives.
 
 use super::newest_records::NewestRecords;
 use crate::key_value::KeyValue;
@@ -117,8 +116,8 @@ impl IndexCollector {
         Ok(())
     }
 
-    /// Builds the index. On the thread that has added the rows, the index can grow in the memory that the
-    /// collected entries give up.
+    /// Builds the index. Call it on the thread that added the rows: the allocator can then reuse the memory
+    /// of the collected entries, which are freed as the index grows.
     pub fn finish(self) -> Box<ReceivedIndex> {
         Box::new(ReceivedIndex {
             scan: self.scan,

@@ -1,8 +1,8 @@
 //! [`Run`] and [`Merge`]: sorted index entries in a compact encoding, and their k-way merge.
 //!
 //! A run uses the prefix compression and the varints of the index file, so it is smaller than an index of the
-//! same keys. A merge frees each chunk that it has read. An index can thus grow in the memory that the runs
-//! give up.
+//! same keys. A merge frees each chunk once it has read it. The index that recovery builds from the merge can
+//! thus reuse that memory, which keeps the peak low.
 
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;
@@ -17,7 +17,7 @@ use crate::mvcc::index::{KeyMeta, common_len};
 /// Bytes that are allocated and freed at a time. A larger entry gets a chunk of its own.
 const CHUNK_BYTES: usize = if cfg!(test) { 128 } else { 32 * 1024 };
 
-/// Most bytes of an entry without its key: eight varints.
+/// Maximum size of an entry without its key, in bytes: eight varints.
 const NUMBERS_BYTES_MAX: usize = 80;
 
 /// Entries with strictly ascending keys.
@@ -107,7 +107,7 @@ impl Iterator for Merge {
     }
 }
 
-/// The next entry of a run, and the entries behind it.
+/// The next entry of a run, and the entries that follow it.
 struct Cursor {
     key: Vec<u8>,
     meta: KeyMeta,

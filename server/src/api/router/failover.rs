@@ -1,8 +1,10 @@
-//! Decides what becomes of each call of etcd's Go client while this member is unable to serve.
-//! [`crate::api::services::failover`] carries it out.
+//! Client failover: decides how each call of etcd's Go client is treated while this member is unable to
+//! serve, for example because it has no leader. [`crate::api::services::failover`] carries that out.
 //!
-//! A call is turned away only if the Go client repeats it, and only if it needs the leader. So serializable
-//! reads, Status, snapshots and RangeStream are left alone.
+//! To *turn a call away* is to fail it with an error after which the Go client retries on its next endpoint.
+//! That is safe only if the call has had no effect. A call is turned away only if the Go client would retry
+//! it, and only if it needs the leader. So serializable reads, Status, snapshots and RangeStream are not
+//! affected.
 
 use std::time::Duration;
 
@@ -25,17 +27,19 @@ use crate::watch::Library;
 /// How a call is treated while this member is unable to serve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Treatment {
-    /// It is served or times out, as on a member that is able to serve.
+    /// The call is served or times out, as on a healthy member.
     #[default]
     Unchanged,
-    /// It is turned away before its handler runs, and never afterwards.
+    /// The call can be turned away only before its handler runs. After that it may have been proposed, and a
+    /// retry could apply it twice.
     Write,
-    /// It has no effect before its read barrier, and is turned away while it waits there.
+    /// The call has no effect before its read barrier, so it is turned away while it waits there.
     Read,
-    /// As a read, unless its client keeps coming back. It is then checked against this member's own users, so
-    /// that an operator can still read the data of a cluster without a quorum, and take a snapshot.
+    /// Like [`Self::Read`], unless the client keeps returning to this member. The login is then checked
+    /// against this member's own users, so that an operator can still read the data of a cluster without a
+    /// quorum, and take a snapshot.
     Login,
-    /// Its stream ends while no leader can be reached.
+    /// The call's stream is ended while no leader can be reached.
     KeepAlive,
 }
 
@@ -51,7 +55,8 @@ impl Treatment {
 
     fn of_rpc(rpc: &str) -> Self {
         match rpc.rsplit('/').next().unwrap_or_default() {
-            // The router also holds a transaction that writes, once it has decoded that.
+            // A transaction that turns out to write is also treated as a write, once the router has decoded
+            // it.
             "Range" | "Txn" => Self::Read,
             "Put" | "DeleteRange" | "Compact" | "LeaseGrant" | "LeaseRevoke" => Self::Write,
             "LeaseKeepAlive" => Self::KeepAlive,
@@ -93,8 +98,8 @@ impl Treatment {
     /// Whether the call may begin although it requires a leader and there is none.
     ///
     /// The Go client requires a leader on every keepalive stream, and `no leader` makes it give up some
-    /// leases. A stream that this member has ended early must not get that error any sooner than if it had
-    /// stayed open.
+    /// leases. If this member ended the client's stream early, the new stream must not get that error any
+    /// sooner than the old one would have.
     pub(super) fn excuses_missing_leader(self, context: &ServiceContext) -> bool {
         let node = &context.node;
         self == Self::KeepAlive
@@ -107,12 +112,14 @@ pub(super) fn applies_to(context: &ServiceContext, library: Library) -> bool {
     library == Library::EtcdClient && context.shared.failover.is_enabled()
 }
 
-/// Ends a keepalive stream of the Go client once this member has no contact with a leader. A stalled disk
-/// does not end it, because renewals need none.
+/// Ends a keepalive stream of the Go client once this member has no contact with a leader, so that the client
+/// renews its leases on another member. A stalled disk does not end the stream, because renewals need no
+/// disk.
 ///
-/// The stream stays while the others lack a quorum, or while this member reaches one, as in an election. The
-/// client's next endpoint could be a frozen member, on which its leases would expire. A leader whose process
-/// has ended is no such risk, and a new stream drops the renewals that the client has repeated meanwhile.
+/// The stream stays open while the other members have no quorum, or while this member reaches a quorum, as
+/// during an election. Moving would gain nothing, and the client's next endpoint could be a frozen member, on
+/// which its leases would expire. A leader whose process has exited poses no such risk. The stream is then
+/// ended, which also discards the renewals that the client has repeated meanwhile.
 pub(super) fn guard_keep_alive<M: Send + 'static>(
     context: &ServiceContext,
     responses: BoxStream<'static, Result<M, ClientError>>,
@@ -123,7 +130,8 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
         Instant::now(),
     );
     let end = async move {
-        // The occasion on which the stream stays, and until when.
+        // If the stream is being kept open: the start of the inability for which that was decided, and the
+        // time at which to decide again.
         let mut stay: Option<(Instant, Instant)> = None;
         loop {
             let stays_until =
@@ -137,7 +145,8 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
                 stay = Some((state.since, Instant::now() + REPORT_INTERVAL));
                 continue;
             }
-            // This is judged once, because the connection to a frozen peer is closed after some seconds too.
+            // Check this only the first time. After some seconds the connection to a frozen peer is closed
+            // too, and would look like that of an exited process.
             if stays_until(state).is_none() && has_voter_just_ended(&node, state) {
                 break;
             }
@@ -151,7 +160,8 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
     end_with(responses, end.boxed())
 }
 
-/// Whether the connection to a voter has closed that was still reporting when the cause of `state` began.
+/// Whether a voter seems to have just exited: its connection is closed, and it was still sending reports when
+/// the cause of `state` began.
 fn has_voter_just_ended(node: &Node, state: Inability) -> bool {
     let is_recent = |at: Instant| at + REPORT_INTERVAL + 2 * node.election_timeout() > state.since;
     node.members().iter().any(|member| {

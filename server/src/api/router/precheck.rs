@@ -41,7 +41,7 @@ pub(super) enum Needs {
     KnownLeader,
 }
 
-/// Lets a call in, or says why not.
+/// Runs the checks of this module on a call. `learner` is whether a learner serves it.
 pub(crate) fn admit(
     context: &ServiceContext,
     headers: &HeaderMap,
@@ -76,8 +76,8 @@ pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
     headers.get(HAS_LEADER).is_some_and(|value| value == "true")
 }
 
-/// If the caller requires a leader, ends `messages` once this member has known none for too long, or has been
-/// unable to serve for as long.
+/// If the caller requires a leader, ends `messages` once this member has had no leader for too long, or has
+/// been unable to serve for as long. The client would otherwise wait on a stream that makes no progress.
 pub(super) fn guard_stream<M: Send + 'static>(
     context: &ServiceContext,
     headers: &HeaderMap,
@@ -108,7 +108,7 @@ pub(super) fn guard_stream<M: Send + 'static>(
     end_with(messages, end.boxed())
 }
 
-/// Resolves once this node has known no leader for three election timeouts on end.
+/// Resolves once this node has known no leader for three consecutive election timeouts.
 async fn leaderless_for_long(node: &Node) {
     let timeout = leaderless_limit(node);
     let mut leaders = node.leader_changes();

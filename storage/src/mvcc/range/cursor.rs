@@ -1,4 +1,6 @@
-//! Incremental range reads: the size of a result first, then its records in batches of bounded size.
+//! Incremental range reads, for a response that is too large to hold in memory. The caller first measures the
+//! result, because a gRPC message starts with its length, and then reads its records in batches of bounded
+//! size.
 //!
 //! The result is the one that [`Reading::range`] returns, but it is never in memory as a whole. A cursor in
 //! key order resumes the index scan after the last key. Any other order goes through [`super::sorted`].
@@ -50,7 +52,7 @@ impl RangeSize {
     fn add(&mut self, range: &Range, returned_bytes: u32, stored_bytes: u32) {
         self.records += 1;
         self.delimited_bytes += u64::from(returned_bytes) + varint_len(returned_bytes.into()) as u64;
-        // A sort by value retains a value between passes, even if the result has none.
+        // A sort by value keeps one whole value between its passes, even if the result is `keys_only`.
         let held = match range.sort_target {
             SortTarget::Value => stored_bytes,
             _ => returned_bytes,
@@ -62,7 +64,8 @@ impl RangeSize {
 /// A position in the result of one range. Every call must pass the same range and the same state.
 #[derive(Default)]
 pub(crate) struct Cursor {
-    /// Records that have left the scan or the sorter, at most one scan batch.
+    /// Keys that the scan or the sorter has found and that have not been returned yet; at most one scan
+    /// batch.
     pending: VecDeque<Found>,
     /// Records returned so far.
     returned: usize,
@@ -102,7 +105,8 @@ impl<R: Records> Reading<'_, R> {
         }
         let more = candidates > limit;
         if more && range.sort_target != SortTarget::Key {
-            // The order decides which records the limit keeps.
+            // The sizes above are those of the first keys in key order. In another order the limit keeps
+            // other records, so sort and measure again.
             size = RangeSize::default();
             let limits = SortLimits::new(usize::MAX, scratch_bytes);
             let mut sorter = Sorter::default();
@@ -150,7 +154,8 @@ impl Cursor {
             self.returned += 1;
         }
         if !range.keys_only {
-            // A cursor holds no records between two batches.
+            // Drop the records that the scan has loaded ahead. A slow client would otherwise keep them in
+            // memory between two batches.
             self.pending.iter_mut().for_each(|found| found.kv = None);
         }
         reading.load(&mut batch, read)?;
@@ -162,8 +167,8 @@ impl Cursor {
         })
     }
 
-    /// Ensures that a record is pending, unless the result has ended. Up to `keep_bytes` of the past records
-    /// that the scan reads are kept, which saves reading them again.
+    /// Finds more keys if none is pending, unless the result has ended. A scan at an older revision has to
+    /// read records anyway; up to `keep_bytes` of them are kept, which saves reading them again.
     fn refill<R: Records>(
         &mut self,
         reading: &Reading<'_, R>,

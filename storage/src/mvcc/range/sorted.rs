@@ -1,9 +1,11 @@
 //! Sorting a range in bounded memory, by repeated top-k selection.
 //!
-//! Each pass scans the whole range and keeps the smallest entries that rank after the previous pass, as many
-//! as the limits allow. A range that fits takes one pass. Only a sort by value reads records; the other
-//! targets are in the index. Between passes the sorter holds revisions and sizes, and the rank at which the
-//! next pass starts.
+//! Each pass scans the whole range, and keeps the smallest entries that rank after those of the previous
+//! pass, as many as the limits allow. With room for two entries, the values 5, 1, 4, 2, 3 take three passes,
+//! which yield 1, 2, then 3, 4, then 5. A range that fits takes one pass.
+//!
+//! Only a sort by value reads records; the other sort targets are in the index. Between passes the sorter
+//! holds only revisions and sizes, and the rank at which the next pass starts.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -54,7 +56,8 @@ enum SortKey {
     ValueDescending(Reverse<Box<[u8]>>),
 }
 
-/// A record's place in the result. Equal sort keys stay in key order, in both directions.
+/// A record's place in the result. `position` is its place in key order, which breaks ties in both sort
+/// directions.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     key: SortKey,
@@ -118,8 +121,8 @@ struct Smallest {
     limits: SortLimits,
     heap: BinaryHeap<Candidate>,
     bytes: usize,
-    /// The smallest rank that was evicted. Taking a larger one, even if it fits, would leave a gap in the
-    /// order.
+    /// The smallest rank that was evicted. A larger candidate must be refused even if it fits, because the
+    /// next pass starts after the last selected rank, and would skip the evicted one.
     evicted: Option<Rank>,
 }
 

@@ -1,5 +1,8 @@
 //! [`KeyHints`]: the index positions of the keys that the next commands will put, found in one batched
 //! lookup.
+//!
+//! A lookup in a large index mostly waits for memory. Looking up the keys of several commands together
+//! overlaps those waits, and each put then reuses its key's position.
 
 use crate::command::{Command, TxnOp};
 use crate::mvcc::index::{IndexRoot, Location};
@@ -9,8 +12,8 @@ use crate::mvcc::index::{IndexRoot, Location};
 /// is used.
 #[derive(Debug, Default)]
 pub(in crate::store) struct KeyHints {
-    /// Each key's address and position. The address identifies the key, because all keys are slices of one
-    /// log entry, in order.
+    /// Each key's memory address and position. All keys are slices of one log entry, in order, so the address
+    /// identifies a key without comparing its bytes.
     found: Vec<(usize, Option<Location>)>,
     /// The number of hints already used or skipped.
     passed: usize,

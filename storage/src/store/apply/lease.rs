@@ -1,5 +1,8 @@
-//! Applies lease grants, revocations and checkpoints. An expiry is a revocation that, like a checkpoint, is
-//! valid only in the term that proposed it.
+//! Applies lease grants, revocations and lease checkpoints, which record a lease's remaining TTL.
+//!
+//! Only the leader tracks when leases run out. It proposes an expiry as a revocation that names its term. An
+//! expiry or a checkpoint is valid only in an entry of that term, because a later leader may have renewed the
+//! lease.
 
 use super::guard::Applying;
 use super::{Effect, Executed};

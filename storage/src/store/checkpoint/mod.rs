@@ -478,7 +478,8 @@ impl Checkpointer {
             return false;
         }
         debug_assert!(
-            captured.batch.meta.applied <= state.applied && captured.batch.meta.revision <= state.revision,
+            captured.batch.meta.applied.map(|at| at.index) <= state.applied.map(|at| at.index)
+                && captured.batch.meta.revision <= state.revision,
             "the checkpoint is ahead of the applied state"
         );
         state.overlay.mark_written(captured.batch.meta.revision);

@@ -1,9 +1,10 @@
 //! [`SavedKeys`]: keeps the index entries that the deferred reads of one command must see.
 //!
-//! Keeping the store's root would do that. But while a root is kept, the next write must copy every node on
-//! its path, which takes about 16 KB. A transaction that alternates between deferred reads and writes, as one
-//! with `prev_kv` does, would pay that for each operation. So only a read of many keys keeps the store's
-//! root:
+//! A *deferred* read of a transaction runs after apply, but must see the keys as they were at its operation.
+//! Keeping a snapshot of the store's index (a *root*) would achieve that. But while a root is kept, the next
+//! write must copy every node on its path, which takes about 16 KB. A transaction that alternates between
+//! deferred reads and writes, as one with `prev_kv` does, would pay that for each operation. So only a read
+//! of many keys keeps the store's root:
 //!
 //! | the read | gets |
 //! |---|---|
@@ -20,10 +21,10 @@ use crate::mvcc::index::{Index, IndexRoot, KeyMeta};
 use crate::mvcc::range::Span;
 use crate::sys::budget;
 
-/// The most live keys that are copied for one read. They fit into one leaf of the index.
+/// Maximum number of live keys that are copied for one read. They fit into one leaf of the index.
 const COPIED_KEYS_MAX: u64 = 48;
 
-/// The most index entries that are scanned for such a copy, including those of deleted keys.
+/// Maximum number of index entries that are scanned for such a copy, including those of deleted keys.
 const SCANNED_KEYS_MAX: usize = 256;
 
 /// Where the keys of one read have been saved.
@@ -32,7 +33,7 @@ pub(super) enum Saved {
     Own(IndexRoot),
 }
 
-/// The entries of the keys that were read singly. `None` stands for a key that did not exist.
+/// The entries of the keys that single-key reads have seen. `None` stands for a key that did not exist.
 #[derive(Default)]
 pub(super) struct SavedKeys(BTreeMap<Bytes, Option<KeyMeta>>);
 
@@ -65,7 +66,8 @@ fn copy_if_few(root: &IndexRoot, span: Span<'_>) -> Option<IndexRoot> {
         return None;
     }
     let (mut live, mut scanned) = (Vec::new(), 0);
-    // A budget of its own keeps that of the calling thread, if it has one, from ending the scan unnoticed.
+    // The scan gets its own read budget. If the calling thread has a budget and it ran out, the scan would
+    // end early without this function noticing, and the copy would be incomplete.
     let scan = budget::without_waiting(|| {
         span.for_each(root, |key, meta| {
             scanned += 1;

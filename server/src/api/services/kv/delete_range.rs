@@ -12,7 +12,7 @@ use crate::api::services::ServiceContext;
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
 
-/// Deletes a range of keys. Works with the quota used up.
+/// Deletes a range of keys. It is not subject to the quota, because deleting is how a client frees space.
 pub async fn delete_range(
     context: &ServiceContext,
     request: pb::DeleteRangeRequest,

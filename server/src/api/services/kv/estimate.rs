@@ -1,6 +1,7 @@
 //! Estimates of the size of a write's response, from the index as it is before the write is proposed.
 //!
-//! Other writes can come in between, so the estimates decide only whether to propose, never what is sent.
+//! A write whose response cannot be sent should be refused before it is applied. Other writes can come in
+//! between, so the estimates decide only whether to propose, never what is sent.
 
 use bytes::Bytes;
 use kelson_storage::command::{Command, DeleteRange, Range, Txn, TxnOp};
@@ -20,7 +21,8 @@ pub(super) fn may_return_records(command: &Command) -> bool {
     }
 }
 
-/// Returns the bytes of the records that `command` names, in its larger branch, ignoring limits and filters.
+/// Returns an upper estimate of the response's size: the bytes of all records that `command` names, in its
+/// larger branch, ignoring limits and filters.
 pub(super) fn bytes_at_most(view: &ReadView, command: &Command) -> usize {
     let bytes = match command {
         Command::Put(put) => span_bytes(view, &put.key, &Bytes::new()),
@@ -43,8 +45,8 @@ fn txn_at_most(view: &ReadView, txn: &Txn) -> u64 {
     branch(&txn.success).max(branch(&txn.failure))
 }
 
-/// Returns the bytes of the records that `command` returns whichever branch runs. It counts only reads of
-/// whole key ranges, so a command on single keys costs no index lookup.
+/// Returns a lower estimate of the response's size: the bytes of the records that `command` returns whichever
+/// branch runs. It counts only reads of whole key ranges, so a command on single keys costs no index lookup.
 pub(super) fn bytes_at_least(reader: &StoreReader, command: &Command) -> usize {
     let bytes = match command {
         Command::DeleteRange(delete) => delete_at_least(reader, delete),

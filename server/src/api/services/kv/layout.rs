@@ -34,7 +34,7 @@ pub(super) struct Measured {
     pub loaded: Option<Loaded>,
 }
 
-/// A stretch of an encoded message.
+/// A consecutive part of an encoded message.
 pub(super) enum Part {
     /// Bytes that are ready.
     Encoded(Bytes),
@@ -82,7 +82,7 @@ impl Reads {
     }
 }
 
-/// A response message that lacks the results of its deferred reads.
+/// A response message without the records of its deferred reads, which are read while it is sent.
 pub(super) trait Outline: Message + Sized + 'static {
     /// Returns the parts of the complete message.
     fn lay_out(self, reads: &mut Reads) -> Vec<Part>;

@@ -40,5 +40,6 @@ pub use self::streamed::LongReply;
 pub use self::txn::txn;
 pub(crate) use self::txn::{is_write, txn_reply};
 
-/// Reads of more keys than this leave the runtime, so that a big list delays nobody's small call.
+/// A read of more keys than this runs on the blocking pool, so that a large list does not delay other
+/// clients' small calls.
 const INLINE_KEYS_MAX: u64 = 1000;

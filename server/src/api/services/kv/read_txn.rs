@@ -4,19 +4,19 @@
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::command::{Compare, Range, Txn, TxnOp};
 
-/// Where a transaction is answered.
+/// How a transaction is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadPath {
-    /// From the local store as it is.
+    /// From the local store, without waiting: it has only serializable reads.
     Local,
-    /// From the local store once it is known to be fresh.
+    /// From the local store, after the read barrier: it has a linearizable read.
     ReadIndex,
-    /// By apply.
+    /// Through the Raft log, by apply: it may write.
     Log,
 }
 
 impl ReadPath {
-    /// A nested transaction counts as a write even if it only reads, as in etcd.
+    /// Classifies `request`. As in etcd, a nested transaction counts as a write even if it only reads.
     pub(super) fn of(request: &pb::TxnRequest) -> Self {
         use pb::request_op::Request;
         let mut path = Self::Local;
@@ -31,8 +31,7 @@ impl ReadPath {
     }
 }
 
-/// Every range that evaluating `txn` may read: those of compares over more than one key, and of both
-/// branches.
+/// Returns every range that evaluating `txn` may read: those of its comparisons, and of both branches.
 pub(super) fn ranges(txn: &Txn) -> impl Iterator<Item = Range> {
     let compared = txn.compares.iter().map(compared_range);
     let branches = reads_of(&txn.success).chain(reads_of(&txn.failure));

@@ -1,4 +1,7 @@
 //! [`Reply`]: a unary response with its share of the response budget, in memory or streamed.
+//!
+//! All responses that are in memory share one budget, so that many slow clients cannot exhaust the member's
+//! memory. A [`Reservation`] is a part of that budget, and is released when it is dropped.
 
 use std::sync::Arc;
 

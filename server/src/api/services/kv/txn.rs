@@ -18,7 +18,8 @@ use crate::api::services::{ServiceContext, quota};
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
 
-/// Compares, then runs one of two branches. What only reads does not enter the log.
+/// Evaluates a transaction's comparisons, and runs one of its two branches. A read-only transaction does not
+/// go through the log.
 pub async fn txn(context: &ServiceContext, request: pb::TxnRequest) -> Result<pb::TxnResponse, ClientError> {
     let (path, txn) = checked_txn(context, request).await?;
     if path == ReadPath::Log {
@@ -57,7 +58,8 @@ pub(crate) fn is_write(request: &pb::TxnRequest) -> bool {
     ReadPath::of(request) == ReadPath::Log
 }
 
-/// Checks a transaction, and returns it with the place where it runs.
+/// Checks a transaction against the quotas and the size limit, and returns it together with the way in which
+/// it must be served.
 async fn checked_txn(
     context: &ServiceContext,
     request: pb::TxnRequest,

@@ -1,6 +1,7 @@
-//! [`Windows`]: the records of one range, read a bounded window at a time and off the runtime.
+//! [`Windows`]: reads the records of a streamed range one *window* at a time. A window is a batch of records of bounded size, which is usually read on the blocking pool.
 //!
-//! If memory is plentiful, the next window is read while the current one is sent.
+//! A small window is covered by the memory that the response reserved before it began. If memory is
+//! plentiful, large windows are used instead, and the next one is read while the current one is sent.
 
 use std::sync::Arc;
 
@@ -18,14 +19,15 @@ use crate::base::blocking::spawn_blocking;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::response_budget::Reservation;
 
-/// Bytes of a large window. The more records one lookup has, the more of them share a page of the database:
-/// of a million records of 300 B, each takes 0.95 of a page with 2 MiB and 0.85 with 8 MiB.
+/// The size of a large window, in bytes. The more records one lookup has, the more of them share a page of
+/// the database: among a million records of 300 B, each costs 0.95 page reads with 2 MiB and 0.85 with 8 MiB.
 ///
 /// The cost is memory, since a list holds two of them: the one that it sends, and the one that it reads
 /// ahead.
 const LARGE_WINDOW_BYTES: usize = 3 * 1024 * 1024;
 
-/// Bytes of the first large window, if more follow. It is smaller, because nothing is sent while it is read.
+/// The size of the first large window if more follow, in bytes. It is smaller, because nothing is sent while
+/// it is read.
 const FIRST_WINDOW_BYTES: usize = 1024 * 1024;
 
 /// Bytes of memory that a record takes in a window, in addition to its encoding.
@@ -40,7 +42,7 @@ const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// The records of a whole result.
 pub(super) struct Loaded {
     pub records: Vec<Bytes>,
-    /// Covers them, and must be kept until they have been encoded.
+    /// The permit and the memory reservation for `records`. They must be kept until the records are encoded.
     pub memory: (OwnedSemaphorePermit, Reservation),
 }
 
@@ -109,7 +111,8 @@ async fn long_read<T: Send + 'static>(
     reading.await
 }
 
-/// The error for a result that is not as it was measured: a bug, which must not pass for a complete response.
+/// Returns the error for a result that differs from its measurement. That is a bug, and the client must not
+/// take the result for a complete response.
 pub(super) fn differs_from_measurement() -> ClientError {
     tracing::error!("a streamed response differs from its measured length");
     ClientError::other(
@@ -118,7 +121,7 @@ pub(super) fn differs_from_measurement() -> ClientError {
     )
 }
 
-/// The unread rest of a result.
+/// The part of a range's result that has not been read yet.
 pub(super) struct Windows {
     /// `None` after a read has failed or was cancelled.
     source: Option<Source>,
@@ -126,22 +129,22 @@ pub(super) struct Windows {
     size: RangeSize,
     /// The records that [`Windows::next`] has not returned.
     records_left: u64,
-    /// Covers the current window if it is a large one.
+    /// The memory reservation of the current window, if it is a large one.
     current: Option<WindowMemory>,
 }
 
 /// Where the next window comes from.
 enum Source {
-    /// It has yet to be read, from this position.
+    /// The window has not been read yet, and starts at this cursor.
     Cursor(RangeCursor),
-    /// It is being read, or has been, on the blocking pool.
+    /// The window is being read on the blocking pool, or is ready.
     ReadAhead(BoxFuture<'static, Result<Result<Window, ReadError>, JoinError>>),
 }
 
 /// The result of one read.
 struct Window {
     records: Vec<Bytes>,
-    /// The position behind `records`.
+    /// The position after `records`.
     cursor: RangeCursor,
     /// `None` if the caller's own reservation covers `records`.
     memory: Option<WindowMemory>,
@@ -247,8 +250,8 @@ impl Windows {
         .await
     }
 
-    /// Starts to read the window behind `cursor`, if that takes no memory or thread for which another request
-    /// waits.
+    /// Starts reading the window at `cursor` in the background, but only if that takes no memory or thread
+    /// for which another request is waiting.
     fn read_ahead(&self, context: &ServiceContext, cursor: RangeCursor) -> Source {
         // A sort would also have to wait for scratch memory.
         if self.is_finished() || cursor.query().is_sorted() {

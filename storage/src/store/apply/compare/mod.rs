@@ -126,7 +126,8 @@ impl<R: Records> Before<'_, R> {
             }
         });
         if absent {
-            // An absent key counts as zero in every field but the value, which nothing relates to.
+            // As in etcd, an absent key counts as zero in every numeric field, and fails every comparison of
+            // its value.
             let is_value = matches!(compare.operand, CompareOperand::Value(_));
             return Ok(!is_value && number_relates(compare, [0; 4]));
         }
@@ -171,8 +172,9 @@ impl<R: Records> Before<'_, R> {
         Ok(())
     }
 
-    /// Whether a read inside a transaction may name this revision. A negative one is below every compact
-    /// revision but the -1 of a store that was never compacted.
+    /// Checks that a read inside a transaction names a revision that can be read. As in etcd, a store that
+    /// was never compacted counts as compacted at -1, so a negative revision is otherwise rejected as
+    /// compacted.
     fn check_revision(&self, range: &Range) -> Result<(), Rejected> {
         if range.revision > self.state.present as i64 {
             return Err(Rejected::FutureRevision);

@@ -1,7 +1,7 @@
-//! [`KeptPages`]: the pages that one tree keeps for later lookups.
+//! [`KeptPages`]: a cache of database pages for the lookups of one bulk reader's tree.
 //!
-//! A full cache takes no further page, so a miss costs no allocation and no eviction. It is emptied after
-//! many misses instead, which lets it follow the reads even if no durable commit replaces the tree.
+//! A full cache accepts no more pages, so a miss costs no allocation and no eviction. Instead the cache is
+//! emptied after many misses. That lets it adapt to new reads even if no durable commit replaces the tree.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use parking_lot::RwLock;
 
 use crate::tables::engine::format::{PAGE_BYTES, PageNumber};
 
-/// Misses for each page of its capacity after which a full cache is emptied. Reads that never repeat thus
-/// copy 6% of their pages.
+/// A full cache is emptied after this many misses per page of its capacity. Reads that never repeat thus copy
+/// only 6% of their pages into it.
 const MISSES_PER_PAGE_MAX: usize = 16;
 
 /// A bounded cache of pages.
@@ -20,7 +20,7 @@ pub(super) struct KeptPages {
     /// The number of pages that it can hold.
     pub(super) capacity: usize,
     pages: RwLock<BTreeMap<PageNumber, Arc<[u8]>>>,
-    /// The pages that it has turned away since it was last emptied.
+    /// The number of pages that it has refused since it was last emptied.
     misses: AtomicUsize,
 }
 

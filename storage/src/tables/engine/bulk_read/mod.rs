@@ -9,8 +9,8 @@
 //! where every block is verified. This reader verifies branch pages in full, but in a leaf only the rows that
 //! it takes: a row's checksum covers its revision and its overflow pages.
 //!
-//! A read that must not wait for the disk uses this reader even for one row, because redb cannot give up a
-//! read.
+//! A read that must not wait for the disk uses this reader even for one row, because a read through redb
+//! cannot be aborted.
 //!
 //! `tree.rs` parses the pages of one table, and `kept.rs` caches some. `scan.rs` reads consecutive rows
 //! instead of chosen ones.
@@ -41,15 +41,15 @@ use crate::tables::schema::row::{self, Entry, Row, Stored, Unfinished};
 /// buffer unused.
 const SHARED_BUFFER_ROWS_MIN: usize = 64;
 
-/// Bytes of redb's cache for each byte of leaves that a tree keeps on top of that. With the default cache, a
-/// tree keeps 682 leaves.
+/// A tree caches leaves up to 1/`CACHE_BYTES_PER_KEPT_BYTE` of the size of redb's cache, in addition to that
+/// cache. By default that is 682 leaves.
 const CACHE_BYTES_PER_KEPT_BYTE: usize = 4;
 
 /// A reader of the rows of one durable commit.
 ///
-/// Its user must hold a read transaction that keeps their pages from being reused: of that commit, or of a
-/// later one if rows have only been appended in between. An append replaces no page but those on a tree's
-/// right edge, of which the reader has copies.
+/// The caller must hold a read transaction, which keeps redb from reusing the pages. It can be of that
+/// commit, or of a later one if rows have only been appended in between. An append replaces only the pages on
+/// a tree's right edge, and the reader has copies of those.
 pub(crate) struct BulkReader {
     rows: Arc<Tree<{ Revision::ENCODED_BYTES }>>,
     /// The table of overflow pages, or `None` if no row has any.

@@ -4,8 +4,8 @@
 //! Unlike a lookup, a scan verifies its leaves in full, because a row that is missing from one would go
 //! unnoticed.
 //!
-//! A scan ends at anything that it cannot parse. The caller continues through redb behind the last row that
-//! it got.
+//! A scan ends at anything that it cannot parse. The caller then continues through redb, after the last row
+//! that it got.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -19,11 +19,12 @@ use crate::tables::engine::format::PageNumber;
 use crate::tables::schema::overflow;
 use crate::tables::schema::row::{self, Entry, RowSize, Stored};
 
-/// Maximum number of leaves that are read at a time. A scan begins with one, so that a short scan reads
-/// little in vain.
+/// Maximum number of leaves that are read at a time. A scan begins with one, so that a short scan does not
+/// read much that it will not use.
 const LEAVES_MAX: usize = 16;
 
-/// The rows of a [`BulkReader`] in revision order. The same conditions apply to its user.
+/// Iterates over the rows of a [`BulkReader`] in revision order. The caller must hold a read transaction, as
+/// for that reader.
 pub(in crate::tables) struct BulkScan {
     rows: Cursor<{ Revision::ENCODED_BYTES }>,
     pieces: Option<Cursor<{ overflow::KEY_BYTES }>>,
@@ -44,7 +45,7 @@ impl BulkScan {
         Ok(self.rows.peek()?.and_then(row::size_of_row))
     }
 
-    /// Returns the next row, verified. After `None` it must not be asked again.
+    /// Returns the next row, after verifying it. It must not be called again after it has returned `None`.
     pub(in crate::tables) fn next(&mut self) -> Result<Option<(Revision, Stored<'_>)>, Fault> {
         let Some((key, value)) = self.rows.next()? else {
             return Ok(None);
@@ -74,8 +75,8 @@ struct Cursor<const KEY_BYTES: usize> {
     tree: Arc<Tree<KEY_BYTES>>,
     /// The first key of the scan.
     from: [u8; KEY_BYTES],
-    /// For the root's level and each one below it that has been reached, the pages that follow under the same
-    /// parent. It is empty at the end of the scan.
+    /// The stack of the depth-first traversal: for each level from the root down, the pages that remain to be
+    /// visited under the current parent. It is empty at the end of the scan.
     pages: Vec<VecDeque<PageNumber>>,
     /// Number of leaves that the next read takes at most.
     leaves: usize,
@@ -99,7 +100,7 @@ impl<const KEY_BYTES: usize> Cursor<KEY_BYTES> {
         }
     }
 
-    /// Returns the value of the next entry, and stays in front of it.
+    /// Returns the value of the next entry, without advancing.
     fn peek(&mut self) -> Result<Option<&[u8]>, Fault> {
         self.fill()?;
         Ok(self.entries.front().map(|(_, value)| &self.values[value.clone()]))
@@ -110,7 +111,7 @@ impl<const KEY_BYTES: usize> Cursor<KEY_BYTES> {
         Ok((self.entries.pop_front()).map(|(key, value)| (key, &self.values[value])))
     }
 
-    /// Reads on until there is an entry, or the scan ends.
+    /// Reads pages until there is an entry, or the scan ends.
     fn fill(&mut self) -> Result<(), Fault> {
         while self.entries.is_empty()
             && let Some(mut level) = self.pages.pop()
@@ -136,7 +137,7 @@ impl<const KEY_BYTES: usize> Cursor<KEY_BYTES> {
         Ok(())
     }
 
-    /// Returns the children of the branch `page` that belong to the scan; none if it is no branch.
+    /// Returns the children of the branch `page` that belong to the scan; none if the page is not a branch.
     fn read_branch(&mut self, depth: usize, page: Option<PageNumber>) -> Result<VecDeque<PageNumber>, Fault> {
         let mut children = VecDeque::new();
         let visit = |_, content: &[u8]| {

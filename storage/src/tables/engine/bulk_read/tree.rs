@@ -1,4 +1,8 @@
-//! [`Tree`]: the pages of one redb table in a durable commit, read from the file and parsed.
+//! [`Tree`]: reads the B-tree of one redb table directly from the file, as of a durable commit.
+//!
+//! A *branch* is an inner page of the tree, and a *leaf* holds keys and values. A lookup descends one level
+//! at a time for all of its keys together, so each page is read once, and nearby pages are read with one
+//! system call.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,8 +21,8 @@ const LEVELS_MAX: usize = 16;
 /// Bytes of branch pages that a tree keeps for later lookups.
 const KEPT_BRANCH_BYTES: usize = 2 << 20;
 
-/// Number of the largest lookups that the kept leaves can hold together. A longer list bypasses them, so that
-/// it displaces no others.
+/// A lookup bypasses the cache of leaves if it needs more than 1/`KEPT_LOOKUPS_MIN` of its capacity, so that
+/// a long list does not displace the leaves of other reads.
 const KEPT_LOOKUPS_MIN: usize = 4;
 
 /// A table with keys of `KEY_BYTES` bytes, as one durable commit left it. Its user must keep its pages from
@@ -26,7 +30,8 @@ const KEPT_LOOKUPS_MIN: usize = 4;
 pub(super) struct Tree<const KEY_BYTES: usize> {
     pub(super) file: Arc<BlockFile>,
     pub(super) regions: Regions,
-    /// The last page of each level with its content, from the root down to a leaf.
+    /// The last page of each level with its content, from the root down to a leaf. Later appends replace
+    /// these pages in the file, so they are copied when the tree is opened.
     pub(super) right_edge: Vec<(PageNumber, Vec<u8>)>,
     kept_branches: KeptPages,
     kept_leaves: KeptPages,
@@ -155,8 +160,9 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
             return Ok(());
         }
         self.sort_for_reading(depth, &mut level);
-        // The checksums may be on the disk. Without them a corrupt branch can only hide a row, because each
-        // row has its own checksum.
+        // Verifying a page may need its checksum from the disk, so a read that must not wait skips that. It
+        // is safe because each row has its own checksum: a corrupt branch can only hide a row, and the caller
+        // then looks it up through redb.
         let verifies = is_branch && !self.file.must_not_wait();
         let pages = level.iter().map(|(page, _)| *page);
         self.read((depth, pages), verifies, blocks, |place, content| {
@@ -276,8 +282,8 @@ impl<'a, const KEY_BYTES: usize> Leaf<'a, KEY_BYTES> {
     }
 }
 
-/// Returns the index and the value of each of the `wanted` keys that a leaf page has, or `None` if the page
-/// is not a leaf.
+/// Calls `found` with the index and the value of each of the `wanted` keys that the leaf `page` has. Returns
+/// `None` if the page is not a valid leaf.
 fn values_of_leaf<const KEY_BYTES: usize>(
     page: &[u8],
     wanted: &[[u8; KEY_BYTES]],
