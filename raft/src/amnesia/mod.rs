@@ -26,8 +26,8 @@
 //!    Member 1 saves that as its sighting of member 2, and passes the sighting on to member 3.
 //! 2. Member 2 restarts on an empty directory. It is incarnation 1 again, but with another nonce. An empty
 //!    member does not vote until a quorum has admitted it.
-//! 3. Member 2 connects to member 3. The sighted incarnation is not in member 2's list, so member 3 closes the
-//!    connection. This works even if member 1 is down.
+//! 3. Member 2 connects to member 3. The sighted incarnation is not in member 2's list, so member 3 closes
+//!    the connection. This works even if member 1 is down.
 //! 4. Member 2 finds the same contradiction in member 3's report. It marks its directory as unusable and
 //!    exits, and must be replaced by a new member.
 //!
@@ -61,6 +61,7 @@
 //! * Any other member first waits for responses from its peers, for at most an election timeout. The code
 //!   calls that *hearing* them. The wait lets a member with outdated records learn that a quorum has
 //!   continued without it, before it can depose that quorum's leader.
+//!
 //! `restore.rs` covers the restore of all members from copies. `docs/internals/lost-disks.md` compares all
 //! mechanisms, and `docs/operations.md` lists the losses that no peer can detect.
 

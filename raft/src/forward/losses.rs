@@ -1,4 +1,5 @@
-//! [`Losses`]: detects that the writes that this follower forwards do not reach the leader, although the leader's heartbeats arrive. It performs no I/O.
+//! [`Losses`]: detects that the writes that this follower forwards do not reach the leader, although the
+//! leader's heartbeats arrive. It performs no I/O.
 //!
 //! A network with a wrong MTU delivers the small handshake of a connection, and drops the large write that
 //! follows. Each new forwarding connection then goes silent. An ordinary outage silences a connection too,

@@ -1,4 +1,5 @@
-//! [`ReadQueue`]: linearizable reads by ReadIndex (Raft thesis 6.4), on the member that received them. No I/O.
+//! [`ReadQueue`]: linearizable reads by ReadIndex (Raft thesis 6.4), on the member that received them. No
+//! I/O.
 //!
 //! A linearizable read must see every write that was acknowledged before the read arrived. This member may be
 //! behind, so it asks the leader for its commit index, the *read index*, and waits until it has applied that

@@ -1,4 +1,5 @@
-//! [`Receipt`]: keeps a follower from resending large commands that are still in transit to the leader. It performs no I/O.
+//! [`Receipt`]: keeps a follower from resending large commands that are still in transit to the leader. It
+//! performs no I/O.
 //!
 //! The leader does not acknowledge forwarded commands, and on a slow link they can wait in the kernel's
 //! buffers for seconds. Resending them would only congest the link further. So the follower first asks for a

@@ -1,4 +1,5 @@
-//! [`File`]: the names of an archive's files. There is no separate catalog: a name has everything that is needed to plan a restore.
+//! [`File`]: the names of an archive's files. There is no separate catalog: a name has everything that is
+//! needed to plan a restore.
 //!
 //! A segment (`log/`) has the changes between two points, and its name has the log index, revision, time and
 //! hash of both. A base (`base/`) is a snapshot. Its name has its own position, and the log index and hash at

@@ -1,4 +1,5 @@
-//! [`Resumption`]: what would happen to the watchers of a stream if the stream ended now, and etcd's Go client created them again on another member.
+//! [`Resumption`]: what would happen to the watchers of a stream if the stream ended now, and etcd's Go
+//! client created them again on another member.
 //!
 //! A member that cannot serve may end its watch streams, so that the clients fail over. It first uses this
 //! module to find out whether that is safe, because a resumed watcher could be canceled by a compaction, or

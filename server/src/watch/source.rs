@@ -1,4 +1,5 @@
-//! [`Source`]: everything that the watch hub reads from the store. It is a trait so that tests can replace the store by a model.
+//! [`Source`]: everything that the watch hub reads from the store. It is a trait so that tests can replace
+//! the store by a model.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! [`Overlay`]: the newest records in memory, by revision. A lookup tries the overlay first, and then the database.
+//! [`Overlay`]: the newest records in memory, by revision. A lookup tries the overlay first, and then the
+//! database.
 //!
 //! Apply adds each new record here, and a checkpoint writes it to the database later. Until then the overlay
 //! has the only copy that readers can reach, so the record is never evicted. Records that have been written

@@ -1,4 +1,6 @@
-//! [`RowScan`]: validates rows in revision order, and derives the history links and index entries from them. Recovery uses it on the rows of the database, and [`IndexCollector`] on those of a snapshot while it arrives.
+//! [`RowScan`]: validates rows in revision order, and derives the history links and index entries from them.
+//! Recovery uses it on the rows of the database, and [`IndexCollector`] on those of a snapshot while it
+//! arrives.
 
 use super::newest_records::NewestRecords;
 use crate::key_value::KeyValue;

@@ -27,8 +27,8 @@
 //! | Member 3 is down. | stay | Members 1 and 2 are a quorum. |
 //! | Members 2 and 3 are both silent. | step down | The leader can commit nothing, and its clients should try elsewhere. |
 //! | The leader's WAL has hung for 2 s, and member 2 is caught up. | transfer to 2 | Heartbeats do not touch the disk, so the followers would never start an election. |
-//! | The same, but both followers are far behind. | step down | The leader may be unable to read the entries that a successor needs. |
-//! | The same, but the followers' fsyncs take 0.6 s too. | stay | Another leader would not be clearly faster. |
+//! | The WAL has hung for 2 s, and both followers are far behind. | step down | The leader may be unable to read the entries that a successor needs. |
+//! | The WAL has hung for 2 s, and the followers' fsyncs take 0.6 s. | stay | Another leader would not be clearly faster. |
 //! | Member 2 has had a higher priority for 5 s. | stay | The advantage must last for 10 s. |
 //! | Member 2 has had a higher priority for 10 s. | transfer to 2 | |
 //! | A transfer to member 2 began 3 s ago, and no election followed. | step down | openraft accepts no more writes once a transfer has begun. |

@@ -1,4 +1,5 @@
-//! [`Preparation`]: the startup loop. It gathers the facts about the data directory and the peers, calls [`decide`], and carries out the outcome, until the member can start its node or must exit.
+//! [`Preparation`]: the startup loop. It gathers the facts about the data directory and the peers, calls
+//! [`decide`], and carries out the outcome, until the member can start its node or must exit.
 //!
 //! All rules are in [`super::decision`], which has an example; this file has only the I/O. To *claim* the
 //! data directory means to create it if necessary, and to lock it against other processes.

@@ -1,4 +1,5 @@
-//! [`Windows`]: reads the records of a streamed range one *window* at a time. A window is a batch of records of bounded size, which is usually read on the blocking pool.
+//! [`Windows`]: reads the records of a streamed range one *window* at a time. A window is a batch of records
+//! of bounded size, which is usually read on the blocking pool.
 //!
 //! A small window is covered by the memory that the response reserved before it began. If memory is
 //! plentiful, large windows are used instead, and the next one is read while the current one is sent.

@@ -1,4 +1,5 @@
-//! [`PeerProbe`]: finds out what runs at the peers' URLs, for the startup decision. A peer can be a Kelson member, an etcd member, or not respond at all.
+//! [`PeerProbe`]: finds out what runs at the peers' URLs, for the startup decision. A peer can be a Kelson
+//! member, an etcd member, or not respond at all.
 
 use std::io;
 use std::time::Duration;
