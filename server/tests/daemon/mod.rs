@@ -14,6 +14,8 @@ mod config_file;
 #[cfg(target_os = "linux")]
 mod descriptors;
 mod dev;
+#[cfg(target_os = "linux")]
+mod dev_terminal;
 mod discovery;
 mod embedded;
 mod gateway;
@@ -36,4 +38,8 @@ mod sockets;
 #[cfg(target_os = "linux")]
 mod stalled_log;
 mod status;
+#[cfg(target_os = "linux")]
+mod terminal;
 mod traces;
+#[cfg(target_os = "linux")]
+mod tutorial;

@@ -1,4 +1,10 @@
 //! `kelson dev`: runs a throwaway cluster in this process until it is interrupted, and then deletes its data.
+//!
+//! In a terminal, the user can also stop and start single members. [`terminal`] reads those commands, and
+//! [`console`] carries them out.
+
+mod console;
+mod terminal;
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -6,7 +12,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
 
+use self::console::Console;
 use crate::base::descriptors;
 use crate::base::runtime::Runtime;
 use crate::cli::common::arguments::{Arguments, plain};
@@ -24,6 +32,7 @@ pub(super) const COMMAND: Command = Command {
     synopsis: "[flags] [-- SERVER FLAGS]",
     summary: "Start a throwaway cluster on this machine.",
     about: "Start a throwaway cluster on this machine. Ctrl-C stops it and deletes its data.\n\
+            In a terminal, type `stop NAME` or `start NAME` to stop a member as if it had crashed, or to start it again.\n\
             Every member gets the flags after --, such as --quota-backend-bytes=1000000. ETCD_* variables are not read.",
     takes: Takes::WordsAfterDashes,
     flags: &[&[
@@ -83,13 +92,17 @@ fn serve(
         // Before the directory exists, so that no signal can leave it behind. A closed terminal sends SIGHUP.
         let mut signals = Signals::listen()?;
         let mut hangup = signal(SignalKind::hangup())?;
-        let cluster = builder.start_with_replicas(replicas).await?;
+        let mut cluster = builder.start_with_replicas(replicas).await?;
         // The cluster is useful even if the output fails, as it does once the terminal is closed.
         let _ = print(&banner(&cluster, has_witness, replicas));
+        let lines = terminal::lines()?;
+        if terminal::is_in_foreground() {
+            let _ = print(&format!("\n{}\n", console::HINT));
+        }
         tokio::select! {
             _ = signals.next() => {}
             _ = hangup.recv() => {}
-            () = all_ended(&cluster) => {}
+            () = follow_commands(&mut cluster, lines) => {}
         }
         let directory = cluster.directory().to_owned();
         cluster.stop()?;
@@ -98,11 +111,20 @@ fn serve(
     })
 }
 
-/// Resolves once every member has failed or has been removed.
-async fn all_ended(cluster: &Cluster) {
+/// Carries out the commands in `lines`. Resolves once every member has failed or has been removed, which a
+/// member that the user has stopped has not.
+async fn follow_commands(cluster: &mut Cluster, mut lines: mpsc::Receiver<String>) {
     let members = cluster.endpoints().len();
-    while (0..members).any(|index| cluster.is_running(index)) {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+    let mut console = Console::default();
+    while console.has_stopped_members() || (0..members).any(|index| cluster.is_running(index)) {
+        let message = tokio::select! {
+            Some(line) = lines.recv() => console.execute(cluster, &line),
+            Some(outcome) = console.next_outcome() => Some(outcome),
+            () = tokio::time::sleep(CHECK_INTERVAL) => None,
+        };
+        if let Some(message) = message {
+            let _ = print(&format!("{message}\n"));
+        }
     }
 }
 

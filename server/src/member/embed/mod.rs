@@ -218,16 +218,15 @@ impl Builder {
         client: &Port,
         peers: &[Port],
     ) -> Result<Settings, Error> {
-        let name = |index: usize| format!("member-{index}");
         let initial_cluster: Vec<_> = peers
             .iter()
             .enumerate()
             .filter(|(listed, _)| *listed < self.members || *listed == index)
-            .map(|(index, peer)| format!("{}={}", name(index), peer.url()))
+            .map(|(index, peer)| format!("{}={}", member_name(index), peer.url()))
             .collect();
         let mut arguments = vec![
-            format!("--name={}", name(index)),
-            format!("--data-dir={}", name(index)),
+            format!("--name={}", member_name(index)),
+            format!("--data-dir={}", member_name(index)),
             format!("--listen-client-urls=http://{}", client.address),
             format!("--listen-peer-urls={}", peers[index].url()),
             format!("--initial-advertise-peer-urls={}", peers[index].url()),
@@ -258,6 +257,11 @@ impl Builder {
         settings.config.data_dir = directory.join(&settings.config.data_dir);
         Ok(settings)
     }
+}
+
+/// Returns the name of the member at `index`.
+pub(crate) fn member_name(index: usize) -> String {
+    format!("member-{index}")
 }
 
 /// A running cluster. Dropping it stops the members, closes their connections and deletes their data.
@@ -329,10 +333,27 @@ impl Cluster {
     ///
     /// If there is no such member, or if it had failed.
     pub fn stop_member(&mut self, index: usize) -> Result<(), Error> {
+        self.member_mut(index)?.stop()
+    }
+
+    /// Starts the stopped member at `index` on its former data and ports, and does not wait for it.
+    ///
+    /// The returned channel receives `Ok` once the member serves clients, or the cause if the member fails.
+    /// It closes without a message if the member is stopped first.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such member, if it had failed, or if its thread cannot be started.
+    pub(crate) fn start_member(&mut self, index: usize) -> Result<mpsc::Receiver<Result<(), String>>, Error> {
+        // The member sends at most twice: when it is ready, and when it ends.
+        let (ready, reports) = mpsc::sync_channel(2);
+        self.member_mut(index)?.start(ready)?;
+        Ok(reports)
+    }
+
+    fn member_mut(&mut self, index: usize) -> Result<&mut Member, Error> {
         let member = self.members.get_mut(index);
-        member
-            .ok_or_else(|| Error::Invalid(format!("the cluster has no member {index}")))?
-            .stop()
+        member.ok_or_else(|| Error::Invalid(format!("the cluster has no member {index}")))
     }
 
     /// Starts every member that is not running, on its former data and ports, and blocks until they serve
