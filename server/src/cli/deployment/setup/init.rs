@@ -29,22 +29,28 @@ use crate::cli::common::output::CommandError;
 /// The file with the private key of the archive.
 pub(crate) const ARCHIVE_KEY: &str = "archive.key";
 
+/// Tells the user about the retention that a new cluster's settings have, because etcd by default keeps all
+/// history. A test compares this text with those settings.
+const HISTORY_NOTE: &str = "The cluster will keep one hour of key history, and compact older revisions. To keep more, \
+                            add a setting\nsuch as --set ETCD_AUTO_COMPACTION_RETENTION=24h to the next command.";
+
 #[rustfmt::skip]
 pub(crate) const COMMAND: Command = Command {
     name: "init",
     synopsis: "DIR NAME=ADDRESS... [flags]",
     summary: "Write the keys, certificates and settings of a secured cluster.",
-    about: "Write into the new directory DIR all that a cluster with mutual TLS and encryption at rest needs, and print the next \
-            steps. It contacts nothing. An ADDRESS is an IP address or a host name. For example:\n\
+    about: "Create the cluster directory DIR, with everything that a cluster with mutual TLS and encryption at rest needs, and \
+            print the next steps. This command does not contact the hosts. An ADDRESS is an IP address or a host name. For example:\n\
             kelson init my-cluster m1=10.0.0.1 m2=10.0.0.2 m3=db3.example.com\n\
+            The cluster keeps one hour of key history, because its settings have ETCD_AUTO_COMPACTION_RETENTION=1h.\n\
             With --archive-url and no members, add the archive to the cluster in DIR, or correct its URL and variables.",
     takes: Takes::Between(1, usize::MAX, "a directory, and NAME=ADDRESS for each member"),
     flags: &[&[
         Flag::value("archive-url", "", "Continuous backup to s3://BUCKET/PATH, az://CONTAINER/PATH, gs://BUCKET/PATH or file:///PATH. \
-                                        A bucket's address and lasting credentials are copied from the AWS_*, AZURE_* or GOOGLE_* \
+                                        A bucket's address and persistent credentials are copied from the AWS_*, AZURE_* or GOOGLE_* \
                                         variables of the environment."),
-        Flag::value("ssh-user", "", "The user as whom `kelson cluster` logs in to the machines; by default root. Another user needs \
-                                     sudo without a password."),
+        Flag::value("ssh-user", "", "The user that `kelson cluster` uses to log in to the hosts; by default root. Any other user \
+                                     must be able to run sudo without a password."),
         server_names::FLAG,
     ]],
     run,
@@ -91,7 +97,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             Ok(write!(
                 output,
                 "Wrote the keys, certificates and settings of {names} to {display_path}.\n\
-                 Keep a copy of that directory in a safe place, because its keys cannot be made again.\n{notes}\n\
+                 Keep a copy of that directory in a safe place, because its keys cannot be regenerated.\n{notes}\n\
+                 {HISTORY_NOTE}\n\n\
                  Next, install and start the cluster:\n\n  kelson cluster apply {quoted_path}\n"
             )?)
         }
