@@ -246,7 +246,7 @@ def test_a_lost_quorum_and_a_restore(lab):
 
 @pytest.mark.long
 def test_a_restore_is_given_up_after_it_has_reached_most_machines(lab):
-    """The second way of "Give up a recovery" in docs/recovery.md."""
+    """The second procedure of docs/recovery/abandon.md."""
     site = Site(lab, 3, 3)
     site.run("kelson cluster apply . --yes; kelson snapshot save ~/wrong.db")
     site.put("wanted")
@@ -266,7 +266,7 @@ def test_a_restore_is_given_up_after_it_has_reached_most_machines(lab):
 
 @pytest.mark.long
 def test_a_restore_on_new_machines(lab):
-    """The steps of "Restore on new machines" in docs/recovery.md."""
+    """The steps of "Restore on new hosts" in docs/recovery/restore.md."""
     site = Site(lab, 4, 2)
     old, new = site.hosts[:2], site.hosts[2:]
     site.run("kelson cluster apply . --yes")

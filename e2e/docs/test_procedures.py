@@ -1,4 +1,4 @@
-"""Runs every command block of docs/production.md and docs/recovery.md as it is written, and checks what each promises.
+"""Runs every command block of docs/production.md and of the recovery pages as it is written, and checks what each promises.
 
 It also runs the introductory blocks of the pages on auth, configuration, installation, monitoring and status.
 
@@ -20,12 +20,12 @@ import pytest
 
 from e2e.docs.bucket import Bucket
 from e2e.lab.hosts import Host, Lab, require_hosts, require_on_hosts
-from e2e.lab.pages import blocks
+from e2e.lab.pages import blocks, page_text
 from e2e.lab.site import check_service_journal, expect, expect_shown
 from e2e.lab.tools import ROOT, kelson, program, require
 from e2e.lab.waiting import eventually
 
-PAGES = {name: (ROOT / "docs" / name).read_text() for name in ("production.md", "recovery.md")}
+PAGES = {name: page_text(name) for name in ("production.md", "recovery.md")}
 BLOCKS = blocks(*PAGES)
 # A value that must appear in no file of a member or of the bucket. It is too short to be compressed.
 SECRET = "Rt5+Yb8Lc3_hG6sD"
@@ -55,7 +55,7 @@ with context.wrap_socket(socket.create_connection((host, port)), server_hostname
 
 
 def expect_quoted(text: str, output: str) -> None:
-    """Checks that `output` has `text`, and that the recovery page quotes it."""
+    """Checks that `output` has `text`, and that a recovery page quotes it."""
     expect(f"`{text}`", PAGES["recovery.md"])
     expect(text, output)
 
@@ -77,7 +77,7 @@ class Site:
     def follow(self, name: str, *chosen: Host) -> str:
         """Runs a block where its first line says. `chosen` are the hosts for a block that leaves the choice open."""
         script = BLOCKS[name]
-        places = {"# On the workstation": [self.workstation], "# On each machine": self.hosts}.get(script.splitlines()[0])
+        places = {"# On the workstation": [self.workstation], "# On each host": self.hosts}.get(script.splitlines()[0])
         assert bool(places) != bool(chosen), f"{name} does not run where the test expects"
         return "".join(host.run(script) for host in places or chosen)
 
@@ -88,8 +88,8 @@ class Site:
 
     def doctor_reports(self, text: str) -> None:
         """Waits until the first block of the recovery page reports the fault that the page quotes as `text`."""
-        eventually(text, lambda: text in self.workstation.attempt(BLOCKS["Recovery 1"])[1])
-        expect_quoted(text, self.fails(BLOCKS["Recovery 1"]))
+        eventually(text, lambda: text in self.workstation.attempt(BLOCKS["Troubleshooting and recovery 1"])[1])
+        expect_quoted(text, self.fails(BLOCKS["Troubleshooting and recovery 1"]))
 
     def put(self, key: str, value: str = SECRET) -> None:
         self.workstation.run(f"kelson put /app/{key} {value}")
@@ -104,7 +104,7 @@ class Site:
     def check(self) -> None:
         """Checks that three voters serve exactly what was written, that the doctor finds no fault, and that all is secured."""
         eventually("no fault", lambda: self.workstation.attempt("kelson doctor")[0] == 0)
-        self.follow("Recovery 1")
+        self.follow("Troubleshooting and recovery 1")
         report = json.loads(self.workstation.run("kelson status -w json"))
         assert sorted(member["role"] for member in report["members"]) == ["follower", "follower", "leader"], report["members"]
         for host in self.hosts:
@@ -375,7 +375,7 @@ def test_change_a_setting_while_members_are_down(site):
 def test_reboot_the_machines(site):
     boot_id = "cat /proc/sys/kernel/random/boot_id"
     former_boots = {host.run(boot_id) for host in site.hosts}
-    site.follow("Patch and reboot the machines 1")
+    site.follow("Patch and reboot the hosts 1")
     assert not former_boots & {host.run(boot_id) for host in site.hosts}
     site.finish()
 
@@ -385,8 +385,8 @@ def test_pull_an_old_directory_and_a_new_one(site):
     """The old copy is that of the first day. It takes the place of the directory."""
     site.workstation.run("cd ..; mv prod current; mv first-day prod; cd prod; cp ../current/archive.key ../current/*-ca.key ../current/app.* .")
     expect("kelson cluster pull", site.fails("kelson cluster apply ."))
-    site.follow("The directory is lost or outdated 1")
-    expect("lacks peer-ca.key and client-ca.key", site.follow("The directory is lost or outdated 2"))
+    site.follow("The cluster directory is lost or outdated 1")
+    expect("lacks peer-ca.key and client-ca.key", site.follow("The cluster directory is lost or outdated 2"))
     for directory in (".", "rescued"):
         assert "Restart" not in site.workstation.run(f"kelson cluster apply {directory}")
     site.workstation.run("rm -r rescued")
@@ -399,8 +399,8 @@ def test_put_keys_back(site):
     site.workstation.run("kelson snapshot save nightly.db; kelson del /app/greeting")
     site.put("greeting-2")
     expect("created 1 keys", site.follow("Put keys back 1"))
-    from_archive = "From the moment before the mistake 1", "From the moment before the mistake 2"
-    from_snapshot = "From the moment before the mistake 3", "From the moment before the mistake 4"
+    from_archive = "From the archive 1", "From the archive 2"
+    from_snapshot = "From a new snapshot 1", "From a new snapshot 2"
     for history, put_back in (from_archive, from_snapshot):
         site.workstation.run("kelson del /app/ --prefix")
         deleted = site.revision()
@@ -535,7 +535,7 @@ def test_add_move_and_remove_a_member(site):
 def test_move_all_machines(site):
     for number, host in enumerate(site.hosts, 11):
         host.move(f"10.0.0.{number}")
-    site.follow("The machines have new addresses 1")
+    site.follow("The hosts have new addresses 1")
     # The other procedures name the former addresses, so they cannot reuse this cluster.
     site.check()
 

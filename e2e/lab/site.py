@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from e2e.lab.hosts import Host, Lab
+from e2e.lab.pages import page_text
 from e2e.lab.tools import ROOT
 from e2e.lab.writer import writing
 
@@ -22,7 +23,7 @@ def expect_shown(page: str, output: str) -> None:
     def lines(text: str) -> set[str]:
         return {re.sub(r"\b\d[\d.]*( [KM]iB)?|, leader| Advice: \d+\.", "", line).strip() for line in text.splitlines()}
 
-    shown = "".join(re.findall(r"```text\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL))
+    shown = "".join(re.findall(r"```text\n(.*?)```", page_text(page), re.DOTALL))
     assert shown and lines(shown) <= lines(output) | {""}, lines(shown) - lines(output)
 
 

@@ -37,7 +37,7 @@ def changing_nothing(layout: Layout) -> Iterator[None]:
 @pytest.mark.ci
 def test_a_playbooks_cluster_moves_and_returns(lab):
     layout = Kubespray(lab)
-    check, move, go_back = (line.split("#")[0] for line in blocks("migration.md")["Move from etcd, and back 1"].splitlines())
+    check, move, go_back = (line.split("#")[0] for line in blocks("migration.md")["Migrate from etcd 1"].splitlines())
     assert all(command in (ROOT / "README.md").read_text() for command in (check, move, go_back))
     with changing_nothing(layout):
         output = layout.run(check)

@@ -1,4 +1,4 @@
-//! `docs/migration.md`, "Move to Kelson".
+//! `docs/migration/by-hand.md`, "Migrate by hand".
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `docs/recovery.md`, "Restore all members from copies". Deleting `member/incarnations`, as releases before
+//! `docs/recovery/disk-snapshots.md`. Deleting `member/incarnations`, as releases before
 //! 0.4.0 need, is tested beside `--restored`.
 
 use rand::RngExt;

@@ -326,7 +326,7 @@ impl Drill {
             .map(|listed| listed.id))
     }
 
-    /// Replaces a stopped member by a new one, through `via`, as `docs/recovery.md` describes.
+    /// Replaces a stopped member by a new one, through `via`, as in `docs/recovery/replace-member.md`.
     pub async fn replace(&mut self, member: usize, via: usize) {
         self.remove(member, via).await;
         self.add(member, via).await;

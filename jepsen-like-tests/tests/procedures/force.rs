@@ -1,4 +1,4 @@
-//! `docs/recovery.md`, "The quorum is lost".
+//! `docs/recovery/force-new-cluster.md`, "Force a cluster by hand".
 
 use crate::procedures::drill::{ALL, Drill, REMOVED, seeds};
 

@@ -1,4 +1,4 @@
-//! `docs/migration.md`, "Go back to etcd" and "Undo the adoption".
+//! `docs/migration.md`, "Roll back to etcd" and "Undo the adoption".
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! `docs/recovery.md`, "Replace a member", by hand and with `--self-heal`.
+//! `docs/recovery/replace-member.md`, "Replace a member", by hand and with `--self-heal`.
 
 use std::time::Duration;
 

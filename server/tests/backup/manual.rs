@@ -1,5 +1,5 @@
-//! Runs the shell blocks of `docs/backup.md` and `docs/migration.md`, in order, on a cluster of three. One
-//! member has a separate WAL directory. Each step that changes a member is done twice.
+//! Runs the shell blocks of `docs/backup.md` and of the migration pages, in order, on a cluster of three.
+//! One member has a separate WAL directory. Each step that changes a member is done twice.
 
 use std::path::Path;
 use std::process::Command;
@@ -170,7 +170,7 @@ async fn back_up_and_restore() {
     stop_all(&mut members).await;
     let exported = runbook.run("Export from a stopped member 1", &members);
     assert!(exported.contains(&format!("revision {seen}")) && !exported.contains("warning"));
-    let kept = runbook.run("Files that were set aside 1", &members);
+    let kept = runbook.run("Export from a renamed directory 1", &members);
     assert!(kept.matches("exported revision").count() == 3 && !kept.contains("warning"));
     runbook.page.assert_all_used();
 }
@@ -178,7 +178,11 @@ async fn back_up_and_restore() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn move_from_etcd_and_back() {
-    let mut runbook = Runbook::new(include_str!("../../../docs/migration.md"));
+    let mut runbook = Runbook::new(concat!(
+        include_str!("../../../docs/migration.md"),
+        include_str!("../../../docs/migration/by-hand.md"),
+        include_str!("../../../docs/migration/shadow.md"),
+    ));
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     members[0].wal_dir = Some(scratch.path().join("wal"));
@@ -189,16 +193,16 @@ async fn move_from_etcd_and_back() {
     let hash = original.hash_kv.to_string();
     assert_eq!(
         runbook
-            .run("By hand 1", &members)
+            .run("Migrate by hand 1", &members)
             .matches("free space: ok")
             .count(),
         3
     );
-    let block = format!("exec {}", runbook.page.block("The shadow 1"));
+    let block = format!("exec {}", runbook.page.block("Try Kelson with a shadow 1"));
     let shadows = members
         .each_ref()
         .map(|member| Shadow::spawn(member, &mut runbook.shell(&block, member)));
-    assert!(runbook.run("By hand 2", &members[..1]).contains(&hash));
+    assert!(runbook.run("Migrate by hand 2", &members[..1]).contains(&hash));
     for mut shadow in shadows {
         shadow.prints(EQUAL).await;
         shadow.stop().await;
@@ -216,7 +220,13 @@ async fn move_from_etcd_and_back() {
         .await
         .put("written", b"to Kelson", 0)
         .await;
-    assert_eq!(runbook.run("By hand 3", &members[..1]).matches(&hash).count(), 3);
+    assert_eq!(
+        runbook
+            .run("Migrate by hand 3", &members[..1])
+            .matches(&hash)
+            .count(),
+        3
+    );
 
     members[0].kill();
     Client::of(&members[1]).await.put("missed", b"by one", 0).await;
@@ -230,13 +240,13 @@ async fn move_from_etcd_and_back() {
             .map(cluster_id)
             .collect()
     };
-    let output = runbook.run_twice("By hand 4", &members);
+    let output = runbook.run_twice("Roll back by hand 1", &members);
     assert_ne!(ids(&output)[0], ids(&output)[1]);
     let positions = output.split("last entry").skip(1);
     let positions = positions.map(|text| ["term ", "index "].map(|word| number_after(text, word)));
     let (_, newest) = positions.zip(0..).max().unwrap();
-    runbook.run("By hand 5", &members[newest..=newest]);
-    let ids = ids(&runbook.run_twice("By hand 6", &members));
+    runbook.run("Roll back by hand 2", &members[newest..=newest]);
+    let ids = ids(&runbook.run_twice("Roll back by hand 3", &members));
     assert!(ids.len() == 3 && ids.iter().all(|id| *id == ids[0]));
     start_all(&mut members, &etcd("etcd"), &[]).await;
     assert_eq!(state(&members[0]).await, latest);
@@ -246,8 +256,13 @@ async fn move_from_etcd_and_back() {
     runbook.run_twice("Undo the adoption 1", &members);
     start_all(&mut members, &etcd("etcd"), &[]).await;
     assert_eq!(state(&members[0]).await, original);
-    // These need machines, so `e2e/migration/adoption.py` runs them.
-    for name in ["Move from etcd, and back 1", "kelson-move 1", "kelson-move 2"] {
+    // These need hosts, so they are left to the tests in `e2e/migration/`.
+    for name in [
+        "Migrate from etcd 1",
+        "With kubeadm 1",
+        "kelson-move 1",
+        "kelson-move 2",
+    ] {
         runbook.page.block(name);
     }
     runbook.page.assert_all_used();

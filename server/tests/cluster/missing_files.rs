@@ -1,4 +1,4 @@
-//! "Files were deleted" in `docs/recovery.md`: files vanish under a running member.
+//! `docs/recovery/deleted-files.md`: files vanish under a running member.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -174,7 +174,7 @@ async fn a_port_in_use_is_named() {
 async fn the_first_screen_of_the_readme_works() {
     let readme = include_str!("../../../README.md");
     let [commands, outputs] = ["sh", "text"].map(|language| Page::new(readme, language));
-    let run = commands.block("Run, install and test 1");
+    let run = commands.block("Quick start 1");
     let (cargo, arguments) = run.split_once(" -- ").unwrap();
     assert_eq!(cargo, "cargo run");
     // Any free ports, in place of the well-known ones.
@@ -184,7 +184,7 @@ async fn the_first_screen_of_the_readme_works() {
     let (child, _, endpoints) = start_with(&arguments, temporary.path()).await;
     // The first block has built the binary at that path, so there is no second build.
     let script = commands
-        .block("Run, install and test 2")
+        .block("Quick start 2")
         .replace("target/debug/kelson", crate::KELSON)
         .replace("127.0.0.1:2380", &endpoints[1]);
     let mut shell = kelson_launcher::command("sh");
@@ -193,7 +193,7 @@ async fn the_first_screen_of_the_readme_works() {
             .args(["-ec", &script])
             .env("ETCDCTL_ENDPOINTS", &endpoints[0]),
     );
-    assert_eq!(printed.unwrap(), outputs.block("Run, install and test 1"));
+    assert_eq!(printed.unwrap(), outputs.block("Quick start 1"));
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
 

@@ -203,18 +203,19 @@ fn flag_defaults(sources: &Path) -> BTreeMap<String, String> {
 
 #[test]
 #[ignore = "needs the git history"]
-fn the_manual_lists_each_flag_whose_default_has_changed() {
-    let page = fs::read_to_string(workspace().join("docs/upgrades.md")).unwrap();
-    let list = page
-        .split("\n## ")
-        .find(|section| section.starts_with("Defaults that"))
-        .unwrap();
+fn the_upgrade_steps_name_each_flag_whose_default_has_changed() {
+    let changelog = fs::read_to_string(workspace().join("CHANGELOG.md")).unwrap();
     for (version, scratch) in upgrades() {
+        let (later_releases, _) = changelog.split_once(&format!("\n## {version} (")).unwrap();
+        let steps: String = later_releases
+            .split("\n### ")
+            .filter(|section| section.starts_with("Upgrade steps"))
+            .collect();
         let [old, new] = ["old", "new"].map(|name| flag_defaults(&scratch.path().join(name)));
         assert!(old.len() > 100);
         for (flag, default) in old {
             assert!(
-                new.get(&flag) == Some(&default) || list.contains(&flag),
+                new.get(&flag) == Some(&default) || steps.contains(&flag),
                 "{flag} was {default} in {version}"
             );
         }

@@ -43,12 +43,12 @@ async fn the_manual_of_the_archive() {
             .contains(&format!("revisions 1 to {deleted}"))
     );
     assert!(
-        run("See what can be restored 2", &[])
+        run("Find out who changed a key 1", &[])
             .unwrap()
             .contains(&format!("{deleted}\tDELETE\t/registry/namespaces/shop"))
     );
 
-    run("Export a moment 1", &[("TIME", "latest")]).unwrap();
+    run("Point-in-time recovery 1", &[("TIME", "latest")]).unwrap();
     let [mut control] = cluster::<1>(scratch.path(), "etcd");
     control.restore(&etcdutl(), "backup.db").unwrap();
     control.start(&etcd("etcd"), &[]);
@@ -64,7 +64,7 @@ async fn the_manual_of_the_archive() {
     );
 
     run(
-        "Without Kelson 1",
+        "Read a backup without Kelson 1",
         &[("BASE", archive.files("/base/")[0].to_str().unwrap())],
     )
     .unwrap();
@@ -74,14 +74,14 @@ async fn the_manual_of_the_archive() {
 
     member.stop().await;
     assert!(
-        run("Verify and delete 1", &[])
+        run("Verify the archive 1", &[])
             .unwrap()
             .contains("damaged files: 0, gaps: 0")
     );
     // It was written to just now.
     assert!(
         run(
-            "Verify and delete 2",
+            "Delete old timelines 1",
             &[("TIMELINE", text(&timeline["timeline"]))]
         )
         .unwrap_err()
