@@ -7,7 +7,7 @@ use kelson_launcher::{Page, eventually};
 
 use crate::daemon::terminal::{CTRL_C, PROMPT, Terminal};
 
-const PAGE: &str = include_str!("../../../docs/tutorial.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/tutorial.md");
 /// The leader in the run that the page shows.
 const SHOWN_LEADER: &str = "member-1";
 const SHOWN_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:2380,http://127.0.0.1:2381";
@@ -77,7 +77,8 @@ fn leader_in(status: &str) -> &str {
 
 #[tokio::test]
 async fn the_tutorial_shows_what_its_commands_print() {
-    let [commands, outputs, dialogs] = ["sh", "text", "console"].map(|language| Page::new(PAGE, language));
+    let page = std::fs::read_to_string(PAGE).unwrap();
+    let [commands, outputs, dialogs] = ["sh", "text", "console"].map(|language| Page::new(&page, language));
     let tutorial = Tutorial {
         commands,
         outputs,
