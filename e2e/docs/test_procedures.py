@@ -386,7 +386,7 @@ def test_pull_an_old_directory_and_a_new_one(site):
     site.workstation.run("cd ..; mv prod current; mv first-day prod; cd prod; cp ../current/archive.key ../current/*-ca.key ../current/app.* .")
     expect("kelson cluster pull", site.fails("kelson cluster apply ."))
     site.follow("The cluster directory is lost or outdated 1")
-    expect("lacks peer-ca.key and client-ca.key", site.follow("The cluster directory is lost or outdated 2"))
+    expect("is missing peer-ca.key and client-ca.key", site.follow("The cluster directory is lost or outdated 2"))
     for directory in (".", "rescued"):
         assert "Restart" not in site.workstation.run(f"kelson cluster apply {directory}")
     site.workstation.run("rm -r rescued")

@@ -287,7 +287,7 @@ fn a_directory_without_the_keys_of_the_cas_says_so_and_can_replace_them() {
             update
                 .notes
                 .iter()
-                .any(|note| note.contains("lacks peer-ca.key and client-ca.key")),
+                .any(|note| note.contains("is missing peer-ca.key and client-ca.key")),
             "{:?}",
             update.notes
         );
