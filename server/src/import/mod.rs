@@ -4,7 +4,7 @@
 //! Both build the member under a temporary name (`staging.rs`) and then rename it, so that a failure changes
 //! nothing and a crash is safe to repeat.
 //!
-//! `leave/` is the way back to etcd. It and a restore over an existing member check that the member is
+//! `leave/` is the rollback to etcd. It and a restore over an existing member check that the member is
 //! stopped (`stopped.rs`), and put the staged files in the place of its own (`exchange.rs`).
 //!
 //! `replay.rs` applies etcd's log entries, which `request.rs` decodes. `kelson shadow` uses it too, and

@@ -1,4 +1,4 @@
-//! The commands for the move from etcd and back: `kelson check-adoption`, `shadow` and `leave`.
+//! The commands for the migration from etcd and its rollback: `kelson check-adoption`, `shadow` and `leave`.
 
 pub(crate) mod check_adoption;
 pub(super) mod leave;

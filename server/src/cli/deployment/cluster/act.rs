@@ -1,4 +1,8 @@
-//! [`Cluster`]: the machines of one run. It observes them, and carries out the steps that `decide` chooses.
+//! [`Cluster`]: the "act" part of the loop, and the owner of a run's connections.
+//!
+//! A `Cluster` holds one [`Site`] for each member's machine. [`Cluster::refresh`] observes the machines,
+//! [`Cluster::world`] turns the observations into the input of `decide`, and [`Cluster::act`] carries out the
+//! step that `decide` chose. Whether a step is safe is never judged here.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,8 +29,8 @@ use crate::frontend::status_page::report::Report;
 /// Why a step was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StepError {
-    /// The cluster has not made a change of its members. As in etcd, it refuses those for 5 s after a member
-    /// has connected.
+    /// The cluster rejected a membership change, and the run retries it. Like etcd, a cluster rejects such
+    /// changes for 5 s after a member has connected.
     #[error("the cluster rejected the membership change: {0:#}; see 'kelson doctor'")]
     NotYet(anyhow::Error),
     /// The step has failed, and the run does not retry it.
@@ -42,21 +46,22 @@ pub(super) struct Cluster {
     pub sites: Vec<Site>,
     /// The recovery that the run carries out.
     pub record: Option<Record>,
-    /// Whether the directory records a restore that a repeated command would finish.
+    /// Whether the cluster directory records a restore that a repeated command would finish.
     pub has_unfinished_restore: bool,
-    /// The repairs of the directory's certificates that are planned with the command, as sentences.
+    /// Sentences for the plan, one for each expired or missing certificate that this command issues again.
     pub repairs: Vec<String>,
     pub credentials: Credentials,
     pub binary: Binary,
     api: Api,
-    /// The peer URLs that the directory has, or has had.
+    /// The peer URLs of all current and removed members in the cluster directory. A machine that lists any
+    /// other peer shows that this copy of the directory is outdated.
     known_peers: BTreeSet<String>,
     began: Instant,
 }
 
 impl Cluster {
-    /// Logs in to the machines of `layout`, and observes them. `tasks` says for each member what the command
-    /// asks, and what its machine gets.
+    /// Logs in to the machines of `layout`, and observes them. `tasks` has one entry for each member: what
+    /// the command wants to happen to that member, and which part of the cluster directory its machine gets.
     pub(super) fn connect(
         root: PathBuf,
         layout: Layout,
@@ -100,7 +105,7 @@ impl Cluster {
         self.began.elapsed()
     }
 
-    /// Asks the machines and the members again.
+    /// Observes all machines and their members again.
     pub(super) fn refresh(&mut self) {
         self.api.set_server_hosts(&self.server_hosts());
         let mut sites = std::mem::take(&mut self.sites);
@@ -153,7 +158,7 @@ impl Cluster {
         concurrently(routes, |url| drop(api.ask(&[url])));
     }
 
-    /// Returns the directory, and the machines as they were last observed.
+    /// Returns the cluster directory, and the machines as they were last observed.
     pub(super) fn world(&self) -> World {
         let machines = observe::machines(&self.sites, &self.context());
         let (undone_change, reverting_flags) =
@@ -179,8 +184,10 @@ impl Cluster {
         }
     }
 
-    /// Gives a machine that leaves the log's lines about the members. Otherwise an outdated copy of the
-    /// directory would look current by that machine, and `pull` would not find the member's new one.
+    /// Writes the membership changes from `trust.log` to the machine of a member that is being removed.
+    ///
+    /// An outdated copy of the cluster directory still lists that machine. Without these lines, the machine
+    /// would not reveal that the copy is outdated, and `pull` would not find the member's new machine.
     fn write_membership_changes(&mut self, machine: usize) -> anyhow::Result<()> {
         let lines = self
             .directory_log()
@@ -194,7 +201,8 @@ impl Cluster {
         site.on_machine(|remote, member| remote.write_log(member, &log.text()))
     }
 
-    /// Returns the log of a member that stays in the directory.
+    /// Returns the cluster directory's `trust.log`. Each member has a copy, so this reads that of any member
+    /// which is not being removed.
     fn directory_log(&self) -> Log {
         let staying_site = self.sites.iter().find(|site| site.intent != Intent::Leave);
         staying_site.map(|site| site.wanted.log()).unwrap_or_default()
@@ -241,7 +249,8 @@ impl Cluster {
         run_state: &mut RunState,
     ) -> Result<Vec<String>, StepError> {
         run_state.record_step(step);
-        // The record comes first. After an interruption, it tells the other commands which one to name.
+        // Record the change before making it. After an interruption, the record makes other commands refuse
+        // to start members on a mix of old and new data.
         if matches!(step, Step::Restore(_) | Step::SetAside(_)) && self.record.is_some() {
             self.update_record(|record| record.has_changed_data = true)?;
         }
@@ -339,7 +348,7 @@ impl Cluster {
         site
     }
 
-    /// Sets `variable` for the members `names` in the directory.
+    /// Sets `variable` for the members `names` in the cluster directory.
     fn set(&mut self, names: &[String], variable: &str, value: &str) -> anyhow::Result<()> {
         let mut directory = Directory::open(&self.root)?;
         for name in names {
@@ -369,12 +378,13 @@ impl Cluster {
 
     /// Starts the member of `machine` once with `--force-new-cluster`. Returns lines for the user.
     ///
-    /// A cluster's only voter cannot be a replica, so a replica becomes a voter for good. A witness cannot
+    /// A cluster's only voter cannot be a replica, so a replica becomes a voter permanently. A witness cannot
     /// force a cluster, so it runs as an ordinary voter until its next start.
     fn force(&mut self, machine: usize) -> anyhow::Result<Vec<String>> {
         let name = self.sites[machine].member.name.clone();
         let role = self.sites[machine].member.role;
-        // The record comes first. Otherwise a repeated command could force a second survivor.
+        // Record the survivor before forcing it. Otherwise a command that is repeated after an interruption
+        // could force a second survivor, and create two clusters.
         self.update_record(|record| {
             record.survivor = Some(name.clone());
             record.has_changed_data = true;

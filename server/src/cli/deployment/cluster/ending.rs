@@ -1,4 +1,5 @@
-//! What a run does after its last step: it takes back what has failed, and asks the doctor.
+//! What a run does after its last step: it reverts failed settings in the cluster directory, and runs
+//! `kelson doctor`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,11 +24,12 @@ use crate::security::tls::expiry::FINGERPRINTS_MAX;
 /// and its peers learn of them from its next health report.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Takes each logged setting out of the directory that a rollback has taken off a machine. It would otherwise
-/// reach the next empty machine, in the middle of a rescue. Returns the names of those variables.
+/// Reverts each `--set` in the cluster directory that was rolled back on a machine, and returns the names of
+/// those variables. Otherwise the bad value would be deployed to the next empty machine, possibly during a
+/// recovery.
 ///
-/// A member that runs with the setting keeps it. If `is_stopped` is false, the run has gone on without the
-/// members that failed, so a setting that any machine has stays for all.
+/// A member that runs with the new value keeps it. `is_stopped` says that the run ended early. If it is
+/// false, the run continued without the failed members, so a value that any machine has is kept for all.
 pub(super) fn revert_failed_settings(
     cluster: &Cluster,
     run_state: &RunState,

@@ -71,7 +71,8 @@ struct Simulation {
 }
 
 impl Simulation {
-    /// Begins with the observed `world`. Without any report, the member list is inferred from the directory.
+    /// Begins with the observed `world`. Without any report, the member list is inferred from the cluster
+    /// directory.
     fn new(world: &World, goal: &Goal) -> Self {
         let newest_report = world
             .hosts()
@@ -195,7 +196,7 @@ impl Simulation {
         }
     }
 
-    /// Marks the cluster as founded. That changes `kelson.env`, which every machine then needs.
+    /// Writes the bootstrap record. That changes `kelson.env`, which every machine then needs.
     fn record_bootstrap(&mut self) {
         self.world.lacks_bootstrap_record = false;
         for machine in &mut self.world.machines {
@@ -250,7 +251,8 @@ impl Simulation {
         });
     }
 
-    /// Lets time pass, until every healthy member serves or knows that there is no quorum.
+    /// Simulates a wait: every working member starts serving if there is a quorum, and otherwise reports that
+    /// it needs one.
     fn settle(&mut self) {
         let identities = self
             .healthy

@@ -1,39 +1,75 @@
-//! `kelson cluster`: makes the machines of a cluster match its directory, and changes or recovers that
-//! cluster.
+//! `kelson cluster`: makes the machines of a cluster match its cluster directory, and changes or recovers
+//! that cluster.
 //!
-//! Every subcommand plans a change of the directory, or states a [`Goal`](world::Goal), and then runs one
-//! loop: observe, decide one step, act. The loop keeps almost nothing, so the remedy for any interruption is
-//! to run the command again. `docs/internals/cluster-commands.md` lists the rules that it keeps.
+//! # The loop
 //!
-//! The code uses these terms:
+//! The commands are reconciliation loops, like Kubernetes controllers. A subcommand edits the desired state
+//! in the cluster directory, or states a [`Goal`](world::Goal). It then repeats three phases:
 //!
-//! * The *directory* is the one that `kelson init` writes on the workstation. It is the desired state,
-//!   but only one of several copies, which `pull` brings up to date.
-//! * A command's *scope* is the part of the directory that it delivers.
-//! * To *plan* a change of the directory is to stage it. Reads see the change, and only `Directory::commit`
-//!   writes it.
-//! * The *world* is the observed state of all machines. A *view* is one member's status report within that
-//!   state.
-//! * A machine was *asked* if it has responded over ssh, and belongs to this cluster or to none.
-//! * A member *serves* if it has just completed a linearizable read, which proves that it has a quorum.
-//! * A *delivery* installs files on a machine, and restarts nothing.
-//! * The *founding* is the bootstrap of the cluster from empty members.
+//! 1. **Observe** every machine over SSH, and every member on its client port.
+//! 2. **Decide** on one step. This is a pure function of the observation, the goal and the run's own history.
+//! 3. **Act**: carry out that step.
+//!
+//! For example, `kelson cluster apply DIR --set ETCD_QUOTA_BACKEND_BYTES=8GiB` changes a cluster of the three
+//! voters m0, m1 and m2, whose leader is m0. A step names a machine by its index:
+//!
+//! | round | observation | step |
+//! |--:|---|---|
+//! | 1 | All members have the old quota, and m0 and m2 are a quorum without m1. | `Deliver(1)` |
+//! | 2 | The machine of m1 has the new file, but the process has the old quota. | `Start(1)` |
+//! | 3 | m1 is healthy with the new quota, so it needs no rollback. | `DropFallback(1)` |
+//! | 4 | m2 is the next follower with the old quota. | `Deliver(2)` |
+//! | 5 | The process of m2 has the old quota. | `Start(2)` |
+//! | 6 | m2 is healthy with the new quota. | `DropFallback(2)` |
+//! | 7 | Only the leader is left. It goes last, so that the leadership moves only once. | `Deliver(0)` |
+//! | 8 | The process of m0 has the old quota. | `Start(0)` |
+//! | 9 | m0 is healthy with the new quota. | `DropFallback(0)` |
+//!
+//! After each start, the decision is to wait until that member is healthy. After round 9 nothing differs from
+//! the cluster directory, and the run ends. This design has three consequences:
+//!
+//! * **An interrupted command is simply run again.** If the operator presses Ctrl-C after round 2, the next
+//!   `apply` observes the same state as round 3, and continues from there. Only a recovery keeps a record
+//!   between runs.
+//! * **A failure changes the next decision.** If m1 exits with the new setting, round 3 decides `RollBack(1)`
+//!   instead, and the run ends before it touches m2 or m0.
+//! * **The plan needs no rules of its own.** It is the same function, run on a simulated cluster in which
+//!   every step succeeds. So a refusal that would come halfway comes before the first change.
+//!
+//! `decide/tests/example.rs` checks this example. `docs/internals/cluster-commands.md` lists the safety
+//! rules.
+//!
+//! # Terms
+//!
+//! * The *cluster directory* is the directory that `kelson init` writes on the operator's *workstation*. It
+//!   is the desired state. Each operator may have a copy, which `pull` brings up to date.
+//! * A *machine* is the host of one member. It is *reachable* if it responds over SSH, and belongs to this
+//!   cluster or to none.
+//! * A command's *scope* is the part of the cluster directory that the command deploys.
+//! * To *plan* a change of the cluster directory is to stage it. Reads see the change, but only
+//!   `Directory::commit` writes it.
+//! * The *world* is the observed state of all machines. A *view* is one member's status report.
+//! * A member is *healthy*, or *serves*, if it has just completed a linearizable read. That proves that it
+//!   has a quorum.
+//! * A *delivery* deploys files to a machine, and restarts nothing.
 //! * A *recovery* is `restore` or `recover`. It has *switched* once no machine has the old data in place.
+//!
+//! # Modules
 //!
 //! Each module imports only those in the rows below it.
 //!
 //! | module | job |
 //! |---|---|
-//! | `commands` | the command lines, and each command's change to the directory |
-//! | `migration` | the loop and the rules of `adopt` and `leave`, which are their own |
-//! | `run` | the question, the locks and the loop |
+//! | `commands` | the command lines, and each command's change to the cluster directory |
+//! | `migration` | `adopt` and `leave`, which have their own loop and rules |
+//! | `run` | the confirmation, the locks and the loop |
 //! | `preflight`, `notices`, `ending` | the checks before the first step, the plan's warnings, and the end of a run |
 //! | `act`, `reboot` | carries out one step |
 //! | `plan`, `forecast` | predicts the steps, and shows them |
 //! | `decide` | chooses the next step, without I/O |
 //! | `observe` | gathers what the machines and the members report |
-//! | `remote` | ssh, the script that runs on a machine, and the calls to a member |
-//! | `desired` | reads and validates the directory |
+//! | `remote` | SSH, the script that runs on a machine, and the calls to a member |
+//! | `desired` | reads and validates the cluster directory |
 //! | `world` | the types that `decide` reads and returns |
 
 mod act;

@@ -1,5 +1,5 @@
 //! What the user must know before agreeing to a plan, beyond its steps: the clients that it locks out, the
-//! differences that it leaves, and the state of the directory.
+//! differences that it leaves, and the state of the cluster directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
@@ -46,7 +46,7 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     lines
 }
 
-/// Returns the lines about `directory` itself. `quoted_path` is that directory as a word of a command line.
+/// Returns the lines about `directory` itself. `quoted_path` is its path, quoted for a shell.
 pub(super) fn of_directory(directory: &Directory, quoted_path: &str, replaces_cas: bool) -> Vec<String> {
     let mut lines = Vec::new();
     // `rotate-ca` describes its own stage. A stage that cannot be read stops that command with the cause.
@@ -87,7 +87,7 @@ fn exposed_key(directory: &Directory) -> Option<String> {
     })
 }
 
-/// Returns one line for the settings and files that the command leaves different from the directory.
+/// Returns one line for the settings and files that the command leaves different from the cluster directory.
 fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
     let mut members_by_items = BTreeMap::<_, Vec<_>>::new();
     for site in sites
@@ -261,7 +261,8 @@ fn refusal_of(client: &InUse<'_>, sites: &[&Site], now_ms: u64) -> Option<&'stat
     }
 }
 
-/// Returns a sentence if the members of `reports` may not know every client of the last day.
+/// Returns a warning if the members of `reports` may not know every client of the last day. A member keeps
+/// its list of clients in memory, so the list is limited in size and starts empty after a restart.
 pub(super) fn incomplete_clients_caveat(reports: &[&Report]) -> Option<String> {
     if let Some(report) = reports.iter().find(|report| {
         !report

@@ -1,5 +1,5 @@
-//! The checks of a plan that come before its first step: whatever a machine could refuse later, while members
-//! are stopped.
+//! Checks a plan before its first step for anything that could make a later step fail, such as a full disk or
+//! a blocked port. Found halfway, the same problem would leave members stopped.
 
 use anyhow::bail;
 
@@ -47,7 +47,7 @@ pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result
 
 /// Checks that a new member with the peer URL `new_url` can dial `member`, which the cluster lists at
 /// `listed_urls`. A single member that was migrated from etcd often has the default peer URL, `localhost`.
-/// `directory` is the cluster directory as a word of a command line.
+/// `directory` is the path of the cluster directory, quoted for a shell.
 pub(super) fn check_dialable(
     member: &DesiredMember,
     listed_urls: &[String],
@@ -81,11 +81,11 @@ pub(super) fn check_dialable(
     )
 }
 
-/// Has the serving members' machines and each new member's machine dial each other's peer ports. Returns a
-/// warning for each dial that fails.
+/// Tests the connections between the peer ports of the healthy members and of each new member, in both
+/// directions. Returns a warning for each connection that fails.
 ///
-/// Such a dial is an error if a serving member is to make way for the new one. The cluster could be left with
-/// one member less.
+/// A failed connection is an error if the plan removes a healthy member in favor of the new one, because the
+/// cluster could be left with one member less.
 pub(super) fn check_peer_ports(
     cluster: &mut Cluster,
     world: &World,
@@ -124,7 +124,8 @@ pub(super) fn check_peer_ports(
                 };
                 let cause =
                     match cluster.sites[from].on_machine(|remote, member| remote.dial(member, &url))? {
-                        // Without a listener, a refusal is the best that the dial can get.
+                        // The new machine could not open a temporary listener, so a refused connection is the
+                        // expected result.
                         Dial::Refused if is_inbound && listener.is_none() => continue,
                         Dial::Connected | Dial::Untried => continue,
                         Dial::Refused => "the connection is refused".to_owned(),

@@ -1,5 +1,13 @@
-//! [`Run`]: shows the plan, asks, takes the machines' locks, and then observes, decides and acts until
-//! nothing is left to do.
+//! [`Run`]: drives one command from its plan to its final report.
+//!
+//! 1. Predict the steps, check them, and print them as the plan.
+//! 2. Ask for confirmation, and lock the machines against other runs.
+//! 3. Write the command's changes to the cluster directory.
+//! 4. Observe, decide and act until nothing is left to do. The [parent module](super) has an example.
+//! 5. Undo temporary changes if the run failed, run `kelson doctor`, and report what still differs.
+//!
+//! The loop does not replay the plan. It decides each step from a new observation, so it reacts to a member
+//! that fails in the meantime.
 
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read};
@@ -44,8 +52,8 @@ pub(super) struct Run {
     pub cluster: Cluster,
     pub goal: Goal,
     pub run_state: RunState,
-    /// Whether further changes follow the plan, so that the run asks and takes the locks also for an empty
-    /// plan.
+    /// Whether the command makes more changes after this plan, as `rotate-ca` does. The run then asks for
+    /// confirmation and takes the locks even if the plan is empty.
     pub has_further_stages: bool,
     /// What the user must know before agreeing to the plan.
     pub warnings: Vec<String>,
@@ -88,7 +96,7 @@ impl Run {
     }
 
     /// Shows the plan, asks for consent, and makes the machines match `directory`. Returns what still differs
-    /// from the directory, or `None` after a dry run.
+    /// from the cluster directory, or `None` after a dry run.
     pub(super) fn begin(
         &mut self,
         directory: Directory,
@@ -115,20 +123,21 @@ impl Run {
             Consent::Ask if has_work => ask()?,
             Consent::Ask | Consent::Given => {}
         }
-        // An empty plan asks no question. So a step that becomes due later has no consent, except from
-        // `--yes`.
+        // The user is not asked to confirm an empty plan. If a step becomes necessary afterwards, the run may
+        // therefore take it only with `--yes`.
         let may_act = has_work || consent == Consent::Given;
         if may_act {
             self.lock()?;
             self.record_restore()?;
         }
-        // The directory changes first. Otherwise an interruption could leave a new key only on a machine.
+        // The cluster directory changes first. Otherwise an interruption could leave a new key only on a
+        // machine.
         self.cluster.commit(directory)?;
         self.converge(may_act).map(Some)
     }
 
     /// After [`Self::begin`], applies further changes of `directory` under the same consent and the same
-    /// locks. Returns what still differs from the directory.
+    /// locks. Returns what still differs from the cluster directory.
     pub(super) fn apply_next_stage(
         &mut self,
         directory: Directory,
@@ -189,8 +198,7 @@ impl Run {
         preflight::check_peer_ports(&mut self.cluster, world, forecast)
     }
 
-    /// Takes the lock of each machine that has responded, and checks that no other run has changed one since
-    /// the plan.
+    /// Takes the lock of each reachable machine, and checks that no other run has changed one since the plan.
     ///
     /// Every run locks in the order of the addresses, so that one of two concurrent runs gets all locks.
     fn lock(&mut self) -> anyhow::Result<()> {
@@ -252,20 +260,21 @@ impl Run {
         record.write(&self.cluster.root)
     }
 
-    /// Runs the loop, and takes back what has failed. Returns what still differs from the directory.
+    /// Runs the loop, and then undoes the run's temporary changes. Returns what still differs from the
+    /// cluster directory.
     fn converge(&mut self, may_act: bool) -> Result<Vec<String>, CommandError> {
         let before = self.cluster.world();
         self.run_state.note_beginning(&before);
         let outcome = self.take_steps(may_act);
-        // The user needs the cause of the run's own failure more than that of the retreat.
+        // A failure to undo is only printed, so that the command's error stays the run's own failure.
         if let Err(cause) = self.undo_temporary_changes(&before, outcome.is_err()) {
             say(&format!("kelson cluster: {}\n", printable(&cause.to_string())));
         }
         outcome
     }
 
-    /// Takes back what must not outlast a run that has begun in the world `before`. `has_failed` says that
-    /// the run has stopped before its end.
+    /// Rolls back this run's temporary changes. `before` is the cluster's state when the run started, and
+    /// `has_failed` says that the run ended early.
     fn undo_temporary_changes(&mut self, before: &World, has_failed: bool) -> Result<(), CommandError> {
         if has_failed {
             self.cluster.refresh();
@@ -307,7 +316,8 @@ impl Run {
         }
     }
 
-    /// Observes, decides and acts until nothing is left to do. Returns what still differs from the directory.
+    /// Observes, decides and acts until nothing is left to do. Returns what still differs from the cluster
+    /// directory.
     fn take_steps(&mut self, may_act: bool) -> Result<Vec<String>, CommandError> {
         let mut last_decision = LastDecision::default();
         loop {
@@ -373,11 +383,13 @@ impl Run {
         }
     }
 
-    /// Prints the doctor's findings, and what the run could not do. Only the latter makes it fail.
+    /// Prints the findings of `kelson doctor`, and the `leftovers` that the run could not repair. Only
+    /// leftovers make the command fail.
     pub(super) fn conclude(&mut self, leftovers: &[String]) -> Result<(), CommandError> {
         let world = self.cluster.world();
         if self.goal.restarts != Restarts::CopyOnly && world.hosts().any(HostState::is_serving) {
-            // Until a member serves, a repeated recovery needs the record in order not to begin again.
+            // The record of a recovery is deleted only now that a member is healthy. Until then, a repeated
+            // command needs the record to resume the recovery instead of starting over.
             Record::delete(&self.cluster.root)?;
             ending::await_renewed_certificates(&mut self.cluster, &self.run_state);
             ending::call_doctor(&self.cluster, &world)?;

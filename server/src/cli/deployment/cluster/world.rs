@@ -1,36 +1,41 @@
-//! The inputs and the outputs of [`decide`](super::decide::decide). A machine is named by its index in
-//! [`World::machines`].
+//! The inputs and the outputs of [`decide`](super::decide::decide).
+//!
+//! The inputs are the [`World`] (what was just observed), the [`Goal`] (what the command wants) and the
+//! [`RunState`] (what this run has done so far). The output is [`Next`], usually with one [`Step`]. A `usize`
+//! in these types is the index of a machine in [`World::machines`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The element of [`HostState::outdated`] for a machine that is to get the binary.
+/// The element of [`HostState::outdated`] for a machine that should get the binary.
 pub(super) const THE_BINARY: &str = "the binary";
 
 /// The element of [`HostState::restart_reasons`] for a member whose restart changes its binary.
 pub(super) const ANOTHER_BINARY: &str = "another binary";
 
-/// What the directory describes, and what was just observed.
+/// What the cluster directory describes, and what was just observed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct World {
-    /// The cluster's directory as a word of a command line, for the remedies in messages.
+    /// The path of the cluster directory, quoted for a shell, for the remedies in messages.
     pub directory: String,
-    /// Whether the directory lacks the record that its cluster has run.
+    /// Whether a member in the cluster directory still has `ETCD_INITIAL_CLUSTER_STATE=new`. The cluster may
+    /// have run nevertheless, if this copy of the directory is outdated.
     pub lacks_bootstrap_record: bool,
     /// The release of the binary that the run installs, if it is known.
     pub binary_version: Option<String>,
-    /// The change that the directory lacks, and that the run would undo.
+    /// The change that the cluster directory does not have, and that the run would undo.
     pub undone_change: Option<String>,
-    /// The `--set` flags that would give the machines the directory's values, for each logged setting that
-    /// the run would undo.
+    /// The `--set` flags that would give the machines the cluster directory's values, for each logged setting
+    /// that the run would undo.
     pub reverting_flags: Vec<String>,
     /// The members that are running, but with which TLS has failed or which have denied the request for their
     /// report. They may be healthy.
     pub rejecting_members: BTreeSet<String>,
-    /// The members whose removal the directory records. The cluster may still have them.
+    /// The members whose removal the cluster directory records. The cluster may still have them.
     pub removed_members: BTreeSet<String>,
-    /// Why the members must refuse this program's certificate, with the remedy.
+    /// Why the members will reject the workstation's client certificate, with the remedy.
     pub lockout: Option<String>,
-    /// Whether the directory records a restore that has replaced the data of some machines, and may go on.
+    /// Whether the cluster directory records a restore that has replaced the data of some machines, and may
+    /// continue.
     pub has_unfinished_restore: bool,
     /// Whether a member runs with `--strict-reconfig-check=false`, and so accepts a replica with any quorum.
     pub skips_reconfig_check: bool,
@@ -50,8 +55,9 @@ pub(super) struct Machine {
     /// Whether the command line says that the member's disk has come to this address from another.
     pub has_moved: bool,
     pub reach: Reach,
-    /// The report of a member that serves at the client URL, although its machine was not asked. It can only
-    /// keep a step from being taken.
+    /// The report of a member that is healthy at its client URL, although its machine is unreachable over SSH
+    /// or foreign. The run holds no lock on that machine, so this report can prevent a step but never permit
+    /// one.
     pub direct_report: Option<View>,
 }
 
@@ -66,36 +72,38 @@ pub(super) enum Role {
 /// What the command line asks for one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Intent {
-    /// The machine is to match the directory.
+    /// The machine should match the cluster directory.
     Keep,
     /// The command only observes the machine. A recovery also stops its member, and sets its data aside.
     Skip,
-    /// The machine is to match the directory, and its member is added unless the cluster lists it.
+    /// The machine should match the cluster directory, and its member is added unless the cluster lists it.
     Join,
-    /// The machine is to match the directory. Unless its member serves, that is removed and added again.
+    /// The machine should match the cluster directory. Unless its member serves, that is removed and added
+    /// again.
     Replace,
-    /// The directory no longer has the machine. Its member is removed, and its service is stopped.
+    /// The cluster directory no longer has the machine. Its member is removed, and its service is stopped.
     Leave,
 }
 
 impl Intent {
-    /// Whether the machine is to match the directory.
+    /// Whether the machine should match the cluster directory.
     pub(super) fn is_managed(self) -> bool {
         !matches!(self, Self::Skip | Self::Leave)
     }
 }
 
-/// The outcome of asking a machine.
+/// The result of examining a machine over SSH.
 #[derive(Clone, Debug)]
 pub(super) enum Reach {
     Reachable(Box<HostState>),
-    /// The machine cannot be asked, for this cause. Its member may be running.
+    /// The SSH login or the script on the machine failed, for this reason. The member may still be running.
     Unreachable(String),
-    /// The machine runs another member or has another's data, as the text says.
+    /// The machine runs another member, or has another member's data. The text has the details and the
+    /// remedy.
     Foreign(String),
 }
 
-/// The state of a machine that has responded.
+/// The state of a reachable machine.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HostState {
     pub data: Data,
@@ -105,9 +113,9 @@ pub(super) struct HostState {
     pub is_settled: bool,
     /// The member's status report, if it has returned a report.
     pub view: Option<View>,
-    /// Why the member has not come to serve, after this run has started it.
+    /// Why the member has not become healthy, after this run has started it.
     pub failure: Option<String>,
-    /// Why the member had not come to serve before this run gave it its former files back.
+    /// Why the member had not become healthy before this run gave it its previous files back.
     pub failure_with_change: Option<String>,
     /// Whether the machine's data records that its member has learned of its removal.
     pub was_removed: bool,
@@ -115,26 +123,28 @@ pub(super) struct HostState {
     pub was_installed: bool,
     /// Whether the service starts when the machine boots.
     pub is_enabled: bool,
-    /// Whether the machine's settings record that the cluster has run.
+    /// Whether the machine's settings show that the cluster was bootstrapped, although the cluster directory
+    /// does not.
     pub has_bootstrap_record: bool,
-    /// The members that the machine's settings list, and that the directory has never had. Their ids are
-    /// empty.
+    /// The members that the machine's settings list, and that the cluster directory has never had. Their ids
+    /// are empty.
     pub unknown_peers: Vec<Entry>,
-    /// Why the directory's description cannot be applied to the machine.
+    /// Why the member's settings and files cannot be deployed to the machine.
     pub obstacle: Option<String>,
-    /// Why the member would not come to serve after a start, with the remedy.
+    /// Why the member would not become healthy after a start, with the remedy.
     pub start_obstacle: Option<String>,
-    /// Whether the machine lacks a copy of the binary that it is to get.
+    /// Whether the machine lacks a copy of the binary that it should get.
     pub needs_upload: bool,
     /// What is missing or outdated on the machine, such as `the service's user` or `server.crt`.
     pub outdated: Vec<String>,
     /// What the machine gets in addition once its member has no data any more, and is re-created.
     pub outdated_after_recreation: Vec<String>,
-    /// Whether a restore must first set the data aside, because the directory names another place for it.
+    /// Whether a restore must first set the data aside, because the cluster directory names another place for
+    /// it.
     pub changes_data_directory: bool,
     /// A revoked client that the member still accepts.
     pub accepted_revoked_client: Option<String>,
-    /// How the running member differs from the directory.
+    /// How the running member differs from the cluster directory.
     pub restart_reasons: Vec<String>,
     pub fallback: Fallback,
     /// The free space of the data directory's file system.
@@ -168,12 +178,12 @@ pub(super) enum Condition {
     Serving,
     /// The member reports that it does not serve, for this cause.
     NotServing(String),
-    /// The member runs, and there is no proof either way, for this cause. It may be frozen, or may refuse
-    /// only this program.
+    /// The member runs, but its health is unknown, for this reason. It may be frozen, or it may be healthy
+    /// and reject only the workstation.
     Unknown(String),
 }
 
-/// The state of the former settings and binary, which a machine keeps during a change.
+/// The state of the previous settings and binary, which a machine keeps during a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Fallback {
     #[default]
@@ -227,7 +237,8 @@ pub(super) enum Suffrage {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Goal {
     pub restarts: Restarts,
-    /// The names or ids of members that the directory lacks, and that the command line gives up.
+    /// The names or ids of the members that `remove` or `--without` names. The cluster directory may not list
+    /// them.
     pub excluded_members: Vec<String>,
     /// Whether the run lasts until all data is encrypted with the first key.
     pub awaits_conversion: bool,
@@ -243,13 +254,13 @@ pub(super) enum Restarts {
     CopyOnly,
     /// Those that are stopped.
     Stopped,
-    /// Those that are stopped, or differ from the directory.
+    /// Those that are stopped, or differ from the cluster directory.
     #[default]
     StoppedOrChanged,
     All,
 }
 
-/// A way to give up the present quorum, and to continue from other data.
+/// How `restore` or `recover` abandons the current quorum, and continues from other data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Recovery {
     /// Restore a snapshot on all voters, which gives their data this cluster id.
@@ -340,7 +351,7 @@ impl RunState {
 pub(super) enum Step {
     /// Copy the binary beside the installed one, and check that it runs.
     Upload(usize),
-    /// Install the user, the unit, the binary and the files. A running member goes on.
+    /// Install the user, the unit, the binary and the files, without restarting the member.
     Deliver(usize),
     /// Stop the member if it runs, and start it, without waiting until it serves.
     Start(usize),
@@ -348,11 +359,12 @@ pub(super) enum Step {
     Reboot(usize),
     /// Start these empty members of a new cluster together.
     Bootstrap(Vec<usize>),
-    /// Write into the directory that the cluster has run.
+    /// Set `ETCD_INITIAL_CLUSTER_STATE=existing` in the cluster directory, so that no member bootstraps
+    /// again.
     RecordBootstrap,
-    /// Delete the former settings and binary.
+    /// Delete the previous settings and binary.
     DropFallback(usize),
-    /// Put the former settings and binary back, and start the member.
+    /// Put the previous settings and binary back, and start the member.
     RollBack(usize),
     /// Have the cluster add a member with the machine's peer URLs.
     AddMember(usize),
@@ -378,24 +390,24 @@ pub(super) enum Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Do(Step),
-    /// Observe again. The text says what for.
+    /// Pause, and observe again. The text says what the run is waiting for.
     Wait(String),
-    /// End, because going on is not safe or not possible. The text has the cause and the remedy.
+    /// End, because continuing is not safe or not possible. The text has the cause and the remedy.
     Refuse(String),
-    /// End. Each text names something that still differs from the directory, and its remedy.
+    /// End. Each text names something that still differs from the cluster directory, and its remedy.
     Done(Vec<String>),
 }
 
 impl World {
-    /// Returns the states of the machines that have responded.
+    /// Returns the states of the reachable machines.
     pub(super) fn hosts(&self) -> impl Iterator<Item = &HostState> {
         self.machines.iter().filter_map(Machine::host)
     }
 
-    /// Returns why the run must not go on, if it would undo a change.
+    /// Returns why the run must not continue, if it would undo a change.
     pub(super) fn refusal_of_outdated_directory(&self) -> Option<String> {
         let change = self.undone_change.as_ref()?;
-        // The directory does not have the new addresses, so `pull` would not find those machines.
+        // The cluster directory does not have the new addresses, so `pull` would not find those machines.
         let moved_machines = self.machines.iter().filter(|machine| machine.has_moved);
         let addresses: String = moved_machines
             .flat_map(|machine| [" ", &machine.address])
@@ -416,7 +428,7 @@ impl World {
         Some(refusal)
     }
 
-    /// Returns the reports of all members that serve, whether or not their machines have responded.
+    /// Returns the reports of all members that serve, whether or not their machines are reachable.
     pub(super) fn serving_views(&self) -> impl Iterator<Item = &View> {
         self.machines.iter().filter_map(Machine::serving_view)
     }
@@ -450,12 +462,12 @@ impl HostState {
         self.condition == Condition::Serving
     }
 
-    /// Whether the machine's member runs without serving, and may yet come to serve by itself.
+    /// Whether the member runs without serving, and may yet become healthy by itself.
     pub(super) fn is_in_transition(&self) -> bool {
         self.is_running() && !self.is_serving() && !self.is_settled && self.failure.is_none()
     }
 
-    /// Whether the machine's member runs, and has not responded for some time.
+    /// Whether the member runs, and has not responded for some time.
     pub(super) fn is_hung(&self) -> bool {
         matches!(self.condition, Condition::Unknown(_)) && self.is_settled
     }

@@ -1,4 +1,5 @@
-//! Hands one machine over from etcd to Kelson, or back. All of this runs as root on that machine.
+//! One host's part of the migration from etcd to Kelson, and of its rollback. All of this runs as root on
+//! that host.
 //!
 //! It has two entry points. `kelson-move` calls `script.rs`, and `kelson cluster adopt` and `leave` call
 //! `agent.rs` over ssh.

@@ -81,13 +81,13 @@ pub(crate) enum Request {
     Hash(i64),
     /// Prints a snapshot of the running member.
     Snapshot,
-    /// Replies with a [`Survey`] of the move to Kelson.
+    /// Replies with a [`Survey`] of the migration to Kelson.
     CheckMove,
-    /// Replies with a [`Survey`] of the way back. A static pod would get this image of etcd.
+    /// Replies with a [`Survey`] of the rollback. A static pod would get this image of etcd.
     CheckLeave(Option<String>),
     /// Installs Kelson beside etcd, so that it cannot start yet. Replies with Kelson's data directory.
     Prepare(Preparation),
-    /// Has the container runtime pull this image of etcd, for the way back.
+    /// Has the container runtime pull this image of etcd, for the rollback.
     PrepareLeave(String),
     /// Runs a shadow, and replies once it is equal to etcd. The shadow follows etcd until the input ends.
     Shadow,
@@ -194,7 +194,7 @@ pub(crate) struct Data {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) enum Trace {
     None,
-    /// A move was prepared.
+    /// A migration was prepared.
     Settings,
     /// The machine has data in Kelson's format, in use or set aside.
     Data,
@@ -305,11 +305,12 @@ impl Findings {
     }
 }
 
-/// What a move or a way back would do on one machine. It has no `Debug`, because settings can hold secrets.
+/// What a migration or a rollback would do on one machine. It has no `Debug`, because settings can hold
+/// secrets.
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Survey {
     pub findings: Findings,
-    /// The settings that Kelson gets in a move.
+    /// The settings that Kelson gets in a migration.
     pub settings: Variables,
     /// Whether the data moves to Kelson's own user and directory.
     pub changes_user: bool,

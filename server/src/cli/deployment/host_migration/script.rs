@@ -274,7 +274,7 @@ impl Run<'_> {
         )
     }
 
-    /// Makes the checks of both commands of the way back. Returns the last line if etcd runs already.
+    /// Makes the checks of both commands of the rollback. Returns the last line if etcd runs already.
     fn check_way_back(&mut self) -> Result<Option<String>, Stop> {
         let service = self.service.clone();
         service.check_origin(&mut self.findings);

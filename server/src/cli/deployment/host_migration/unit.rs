@@ -36,7 +36,7 @@ impl Unit {
         }
     }
 
-    /// Returns the unit of etcd that a move has blocked, if there is one.
+    /// Returns the unit of etcd that a migration has blocked, if there is one.
     pub(super) fn blocked_etcd() -> Option<Self> {
         let directories = paths::entries(Path::new(UNITS));
         let names = directories

@@ -1,7 +1,7 @@
 //! [`Sources`]: all that a member takes its settings from, read with the member's own parser.
 //!
-//! A member of `kelson init` has only `kelson.env`. One that was set up by hand or moved from etcd may also
-//! have a configuration file, and flags and variables in its unit.
+//! A member of `kelson init` has only `kelson.env`. One that was set up by hand or migrated from etcd may
+//! also have a configuration file, and flags and variables in its unit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
@@ -25,7 +25,7 @@ pub(crate) const DEFAULT_DATA_DIR: &str = "/var/lib/kelson";
 /// variables. `pull` writes it, and it is never delivered.
 pub(crate) const UNIT_SETTINGS: &str = ".unit.env";
 
-/// The file of a member whose cluster has moved from etcd, with the name of etcd's unit.
+/// The file of a member whose cluster has migrated from etcd, with the name of etcd's unit.
 pub(crate) const ETCD_UNIT_FILE: &str = "etcd-unit";
 
 /// The file of such a member with the drop-in that gives a new machine etcd's user. It is empty if Kelson has

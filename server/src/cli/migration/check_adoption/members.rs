@@ -17,7 +17,7 @@ use crate::import::adoption::{self, Source};
 /// What the members have reported.
 #[derive(Default)]
 pub(super) struct MemberFindings {
-    /// The voters that would keep the move waiting.
+    /// The voters that would keep the migration waiting.
     pub problems: Vec<String>,
     /// A difference between the members' hashes.
     pub difference: Option<String>,

@@ -1,5 +1,5 @@
-//! `kelson check-adoption`: reports what would stop the move of an etcd member, while etcd serves. It changes
-//! nothing.
+//! `kelson check-adoption`: reports what would stop the migration of an etcd member, while etcd serves. It
+//! changes nothing.
 
 mod flags;
 pub(crate) mod hashes;

@@ -1,17 +1,36 @@
-//! The first start of a cluster. Empty members bootstrap a cluster only if there is no evidence that it has
-//! run before.
+//! Decides when empty members may bootstrap a new cluster.
+//!
+//! `kelson init` writes `ETCD_INITIAL_CLUSTER_STATE=new` into each member's settings. With that value, empty
+//! members form a new, empty cluster. That is right exactly once. If two of three members later lost their
+//! disks and started with `new` again, they would elect a leader without the third member, and clients would
+//! find all their keys gone.
+//!
+//! So the first `kelson cluster apply` on three empty machines takes these steps:
+//!
+//! 1. It installs the binary and the settings, which still say `new`.
+//! 2. [`Step::Bootstrap`] starts the three members together.
+//! 3. As soon as a member reports its status, [`Step::RecordBootstrap`] changes the value to `existing` in
+//!    the cluster directory. This value is the *bootstrap record*.
+//! 4. It deploys the changed settings to every machine. From then on, an empty member never bootstraps.
+//!
+//! The cluster directory alone cannot be trusted, because the operator may use a copy from before step 3. So
+//! a bootstrap also requires that every machine is reachable, and that neither a machine's settings nor a
+//! member's report shows an earlier start.
 
 use super::situation::{Reachable, Situation};
 use crate::cli::deployment::cluster::world::{Condition, Data, Next, Reach, Restarts, Role, Step};
 
-/// Records in the directory that the cluster has run, as soon as anything shows that. It precedes every
-/// delivery, so that no machine gets settings with which it could bootstrap a second cluster.
+/// Returns the step that writes the bootstrap record, if the cluster directory has none although the cluster
+/// has already run. This rule precedes every deployment of files, so that no machine gets settings with which
+/// it could bootstrap a second cluster.
 pub(super) fn record(situation: &Situation<'_>) -> Option<Step> {
     (situation.world.lacks_bootstrap_record && !awaits_bootstrap(situation)).then_some(Step::RecordBootstrap)
 }
 
-/// Whether the cluster has yet to be bootstrapped. A member gives a report only once it has been part of a
-/// quorum.
+/// Whether the cluster has never run, as far as the cluster directory and the reachable machines show.
+///
+/// A status report proves an earlier start, because a member reports only after it has been part of a quorum.
+/// `restore` and `recover` never bootstrap, because they continue from existing data.
 fn awaits_bootstrap(situation: &Situation<'_>) -> bool {
     let shows_earlier_start =
         |reachable: Reachable<'_>| reachable.host.has_bootstrap_record || reachable.host.view.is_some();
@@ -43,10 +62,11 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     })
 }
 
-/// Starts the voters of a new cluster.
+/// Returns the next step of the bootstrap, or `None` if there is nothing left to start.
 ///
-/// An interrupted run may have started some voters. Those must respond first: if they have been part of a
-/// quorum after all, the empty members learn that from them, and refuse to bootstrap.
+/// An interrupted run may have started some voters, which then have data. Those voters must run and respond
+/// before the empty ones start. If they were part of a quorum after all, the empty members learn that from
+/// them, and refuse to bootstrap.
 pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
     if !awaits_bootstrap(situation) {
         return None;
@@ -63,7 +83,8 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
     {
         return Some(Next::Do(Step::Start(reachable.index)));
     }
-    // A replica is not in the initial member list, so it would exit. It is added once the cluster serves.
+    // A read replica is not in the initial member list, so it would exit. It is added once the cluster has a
+    // quorum.
     let empty_voters = situation
         .managed()
         .filter(is_unstarted)

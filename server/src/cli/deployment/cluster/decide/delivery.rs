@@ -1,13 +1,18 @@
-//! When a machine gets the binary and its files, and when it gets the former ones back.
+//! Decides when a machine gets the binary and its files (a *delivery*), and when that is rolled back.
+//!
+//! Before a delivery that could break a member, the machine keeps a copy of its previous settings and binary,
+//! the [`Fallback`]. If the member becomes healthy with the new files, the copy is deleted. If the member
+//! fails, the copy is restored, and the run ends before the change reaches the next member.
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{outcome, quorum, restarts};
 use crate::cli::deployment::cluster::world::{Condition, Fallback, Intent, Next, Restarts, Step};
 
-/// Ends the run once a change has made a member fail, because the next member would fail too.
+/// Rolls back and ends the run once a change has made a member fail, because the next member would fail too.
 ///
-/// Members that were down get a change together, so all of them that fail get their former files back first.
-/// One that fails with those too was broken before, and the run goes on without it.
+/// Members that were down get a change at the same time, so all of them that fail are rolled back before the
+/// run ends. A member that also fails with its previous files was already broken. The change is then not to
+/// blame, and the run continues without that member.
 pub(super) fn after_failure(situation: &Situation<'_>) -> Option<Next> {
     next_rollback(situation)
         .map(Next::Do)
@@ -16,8 +21,9 @@ pub(super) fn after_failure(situation: &Situation<'_>) -> Option<Next> {
         .or_else(|| end_without_rollback(situation))
 }
 
-/// Whether a member that the run has started has failed for a cause of its own. No member can serve without a
-/// quorum, and a rollback for that cause could take back the change that repairs the cluster.
+/// Whether a member that the run started has failed for a reason other than a missing quorum. No member can
+/// be healthy without a quorum, and a rollback for that reason could revert the change that repairs the
+/// cluster.
 pub(super) fn has_failed(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     let lacks_quorum =
         situation.serving_view.is_none() && matches!(reachable.host.condition, Condition::NotServing(_));
@@ -29,7 +35,7 @@ fn can_roll_back(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     reachable.host.fallback != Fallback::None && !situation.run_state.rolled_back.contains(&reachable.index)
 }
 
-/// Returns a member that works without the change, and its failure with the change.
+/// Returns a member that failed with the change but works without it, and the description of that failure.
 fn member_broken_by_change<'a>(situation: &Situation<'a>) -> Option<(Reachable<'a>, &'a String)> {
     let works_without = |reachable: &Reachable<'_>| {
         let host = reachable.host;
@@ -91,8 +97,8 @@ fn end_after_rollback(situation: &Situation<'_>) -> Option<Next> {
     )))
 }
 
-/// Waits until a member that has got its former files back shows whether the change was the cause of its
-/// failure.
+/// Waits until a member that was rolled back either becomes healthy or fails again. That shows whether the
+/// change caused its failure.
 fn wait_after_rollback(situation: &Situation<'_>) -> Option<Next> {
     let is_undecided = |reachable: &Reachable<'_>| {
         reachable.host.failure_with_change.is_some() && reachable.host.failure.is_none()
@@ -106,8 +112,8 @@ fn end_without_rollback(situation: &Situation<'_>) -> Option<Next> {
     let run_state = situation.run_state;
     let is_broken_by_change = |reachable: &Reachable<'_>| {
         let is_new = reachable.machine.intent != Intent::Keep || situation.world.lacks_bootstrap_record;
-        // A member that is stuck may be one that the quorum needs, and so keeps a change that can harm
-        // others.
+        // A failed member is not rolled back while the quorum may need it. It then still has the change,
+        // which could break the other members too.
         let keeps_change = can_roll_back(situation, *reachable);
         run_state.changed.contains(&reachable.index)
             && situation.pending_recovery().is_none()
@@ -147,7 +153,7 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
         let is_for_restart = reachable.host.is_running() && restarts::is_due(situation, *reachable);
         !reachable.host.outdated.is_empty() && (!is_for_restart || situation.pending_recovery().is_some())
     };
-    // Until the member serves with the new files, a rollback needs the former ones.
+    // The previous files are deleted only now, because a rollback needs them until the member is healthy.
     if let Some(reachable) = situation.managed().find(can_drop_fallback) {
         return Some(Step::DropFallback(reachable.index));
     }
@@ -159,8 +165,9 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
         .map(|reachable| Step::Deliver(reachable.index))
 }
 
-/// Whether a machine may get files. An outdated directory may still have a member that was removed, whose
-/// machine must not get the keys again. A machine that was rolled back would fail again.
+/// Whether a machine may get files. An outdated cluster directory may still list a removed member, whose
+/// machine must not get the keys again. A machine that this run rolled back gets no files either, because its
+/// member would fail again.
 fn is_recipient(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     let is_expected = situation.standing(reachable) != Standing::NotListed
         || reachable.machine.intent != Intent::Keep

@@ -1,4 +1,7 @@
-//! The findings that stop a run before any further step.
+//! The conditions under which a run refuses to take any further step.
+//!
+//! `decide` checks these before every step, and not only at the start, because a machine can fail or come
+//! back during a run. Each function returns the message for the operator, with the cause and the remedy.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +9,7 @@ use super::situation::Situation;
 use super::{bootstrap, recovery};
 use crate::cli::deployment::cluster::world::{Entry, Intent, Reach, Recovery, Restarts, View};
 
-/// Returns why the run must not go on, if there is a reason.
+/// Returns why the run must not continue, if there is a reason.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     // An outdated directory can cause each of the other findings, whose remedies would then be wrong.
     (situation.world.refusal_of_outdated_directory())
@@ -79,7 +82,8 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
     if is_restoring || situation.goal.restarts == Restarts::CopyOnly {
         return None;
     }
-    // While a cluster serves, only serving members can conflict. Any other data is merely outdated.
+    // While a cluster has a quorum, only healthy members can conflict with it. The data of any other member
+    // is merely outdated.
     let rivals = situation
         .reachable()
         .filter(|reachable| match situation.serving_view {
@@ -90,8 +94,8 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
         .filter_map(|reachable| Some((reachable, reachable.host.identity()?)))
         .collect();
     let cluster_ids: BTreeSet<_> = rivals.iter().map(|(_, identity)| &identity.cluster_id).collect();
-    // A forced cluster keeps its id, and no longer lists the others. So also look for a leader that does not
-    // list another leader.
+    // A cluster that was started with `--force-new-cluster` keeps its id, but no longer lists the other
+    // members. So also look for a leader that does not list another leader.
     let leaders: Vec<_> = rivals
         .iter()
         .filter_map(|(reachable, _)| reachable.host.view.as_ref())
@@ -127,8 +131,8 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
     ))
 }
 
-/// Finds a member that the directory lacks, which shows that the directory is outdated. A run would deliver
-/// old settings, and a recovery would leave that member running with the old data.
+/// Finds a member that the cluster directory does not have, which shows that the directory is outdated. A run
+/// would deliver old settings, and a recovery would leave that member running with the old data.
 fn unknown_member(situation: &Situation<'_>) -> Option<String> {
     let view = match situation.pending_recovery() {
         Some(_) => situation.newest_view(),
@@ -171,7 +175,8 @@ fn unknown_member(situation: &Situation<'_>) -> Option<String> {
         None => format!("run {}", situation.command("remove", entry.label())),
     };
     let (name, peer_urls) = (entry.label(), entry.peer_urls.join(","));
-    // Without a quorum, `pull` would follow the recorded removal, and change nothing.
+    // The cluster directory records the removal of this member, so advising `pull` would not help: without a
+    // quorum, `pull` follows that record and changes nothing.
     if situation.world.removed_members.contains(name) {
         return Some(format!(
             "the cluster has the member {name} at {peer_urls}, whose removal is unfinished. If the member \
@@ -186,10 +191,12 @@ fn unknown_member(situation: &Situation<'_>) -> Option<String> {
     ))
 }
 
-/// Returns the members that only the machines' settings list, while no member can give the current list.
+/// Returns the members that the machines' settings list but the cluster directory does not, while no member
+/// can report the current member list.
 ///
-/// Those may be a serving quorum that the run cannot see, and a delivery would erase the only sign of it. A
-/// run that can start a member goes on, because that member will report its list.
+/// These members may be a healthy quorum that the run cannot see, and deploying the directory's settings
+/// would erase the only evidence of them. If the run can start a member, this returns nothing, because that
+/// member will report the real list.
 fn peers_in_machine_settings<'a>(situation: &Situation<'a>) -> Vec<&'a Entry> {
     let can_start = situation
         .reachable()

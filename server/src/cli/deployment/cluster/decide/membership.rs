@@ -1,4 +1,8 @@
-//! Removes and adds the members that the command line names, one at a time.
+//! Decides the membership changes of `add`, `remove` and `replace`, one change at a time.
+//!
+//! Replacing a member, for example, takes these steps: remove the old member from the cluster, move its data
+//! aside, add a member with the same peer URL, and start it empty. The last step is left to `restarts.rs`.
+//! Each change waits until the healthy voters are a quorum of the cluster that would result.
 
 use super::quorum::{can_spare, connected_voters, majority, serving_without, voter_count};
 use super::situation::{Reachable, Situation, Standing};
@@ -7,7 +11,8 @@ use crate::cli::deployment::cluster::world::{Condition, Entry, Intent, Role, Ste
 
 /// Returns the next change of the membership that is safe now, or the step that clears a machine for it.
 pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
-    // Without a serving member, every list may be outdated, and data that looks surplus may be the last copy.
+    // Without a healthy member, every member list may be outdated, and data that looks unused may be the last
+    // copy.
     situation.serving_view?;
     if let Some(reachable) = situation
         .managed()
@@ -36,9 +41,10 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
 
 /// Returns the next step of the removal of `entry`, if one is safe now.
 ///
-/// A member that is removed while it runs fails the requests that it has in flight. One that is stopped
-/// finishes them, and sends its clients elsewhere. So a serving member is stopped first, if the others are a
-/// quorum without it. If they are not, the members that the run starts anyway may complete that quorum.
+/// A member that is removed while it runs fails the requests that it has in flight. A member that is stopped
+/// first finishes them, and sends its clients elsewhere. So a healthy member is stopped before its removal,
+/// provided that the others are a quorum without it. If they are not, the removal waits for the members that
+/// this run is starting, which may complete that quorum.
 fn removal(situation: &Situation<'_>, entry: &Entry) -> Option<Step> {
     if !can_remove(situation, entry) {
         return None;
@@ -101,9 +107,9 @@ pub(super) fn awaits_replacement(situation: &Situation<'_>, reachable: Reachable
         && !run_state.started.contains(&reachable.index)
 }
 
-/// Whether a machine has a member that the serving cluster does not list, such as one that a recovery has
-/// left out. Several of those would form a second cluster. Disabling them is not enough, because a run starts
-/// the machines that have data once no member serves.
+/// Whether a machine has the data of a member that the healthy cluster does not list, such as a member that a
+/// recovery excluded. Several such members could form a second cluster, so their data is moved aside.
+/// Disabling their services is not enough, because a run without a quorum starts every machine that has data.
 fn is_stray(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     let is_out_of_service = match reachable.host.condition {
         Condition::Stopped => true,
@@ -172,8 +178,9 @@ fn can_add(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     };
     let voters = voter_count(situation);
     let serving = serving_without(situation, None);
-    // The leader needs as many connected voters for a replica as for a voter. So a replica waits for the
-    // voters that the run starts anyway. After that, the voters that ssh does not reach count too.
+    // The leader's reconfiguration check requires as many connected voters for a new read replica as for a
+    // new voter. So a replica first waits for the voters that this run is starting. After that, connected
+    // voters count even if their machines are unreachable over SSH.
     let takes_replica = reachable.machine.role == Role::Replica
         && !has_pending_starts(situation)
         && serving >= majority(voters)

@@ -1,9 +1,21 @@
-//! [`decide`]: chooses the next step of a run from the directory and from what was just observed. No I/O.
+//! [`decide`]: the "decide" part of the loop. It chooses the next step from the cluster directory and the
+//! latest observation, and does no I/O.
 //!
-//! `situation.rs` relates the machines to the member list, and `quorum.rs` finds the members that the cluster
-//! can spare. `preconditions.rs` asserts that a chosen step is safe. Each other file has the rules of one
-//! concern. `undo.rs` says what a run takes back when it ends, and `tests/` runs those rules against a
-//! model of machines.
+//! [`apply_rules`] tries the rules in a fixed order, and the first rule that applies wins:
+//!
+//! | file | decides |
+//! |---|---|
+//! | `guards.rs` | whether the run must refuse to continue |
+//! | `delivery.rs` | which machine gets new files, or is rolled back |
+//! | `recovery.rs` | how `restore` and `recover` stop the old cluster and replace its data |
+//! | `bootstrap.rs` | when empty members may form a new cluster |
+//! | `membership.rs` | which member is added or removed |
+//! | `restarts.rs` | which member starts or restarts |
+//! | `outcome.rs` | what to wait for or to report once no step is left |
+//!
+//! The rules share `situation.rs`, which relates the machines to the member list, and `quorum.rs`, which says
+//! whether the cluster can do without a member. `preconditions.rs` asserts that the chosen step is safe, and
+//! `undo.rs` lists what a run reverts when it ends. `tests/` runs all of this against a model of machines.
 
 mod bootstrap;
 mod delivery;
@@ -37,10 +49,11 @@ fn apply_rules(situation: &Situation<'_>) -> Next {
     let preparation = guards::refusal(situation).map(Next::Refuse)
         // A change that has broken one member must not reach the next one.
         .or_else(|| delivery::after_failure(situation))
-        // With the settings for its new address, a member on the old data could join a part of the old
-        // cluster.
+        // Stop a moved member before it gets the settings for its new address. With those settings and its
+        // old data, it could join a part of the old cluster.
         .or_else(|| recovery::halt_of_moved(situation).map(Next::Do))
-        // Otherwise a delivery could give a machine settings that bootstrap a second cluster.
+        // The bootstrap record precedes every delivery. Otherwise a machine could get settings that bootstrap
+        // a second cluster.
         .or_else(|| bootstrap::record(situation).map(Next::Do))
         .or_else(|| delivery::next(situation).map(Next::Do));
     if situation.goal.restarts == Restarts::CopyOnly {
@@ -52,7 +65,8 @@ fn apply_rules(situation: &Situation<'_>) -> Next {
         .or_else(|| bootstrap::next(situation))
         // A lost member counts towards the size of the quorum, and blocks restarts until it is removed.
         .or_else(|| membership::next(situation).map(Next::Do))
-        // Each member that comes back lets the cluster spare another one.
+        // Members that are down start before any healthy member restarts, because each one that comes back
+        // adds to the quorum.
         .or_else(|| restarts::next_not_serving(situation).map(Next::Do))
         // Without the wait, a bad change would stop a second member before the first one has failed.
         .or_else(|| restarts::wait_for_started(situation))

@@ -1,4 +1,9 @@
-//! How a run ends once no step is left, and the descriptions of members that do not serve.
+//! Decides how a run ends once no step is left, and writes the advice for the operator.
+//!
+//! A run succeeds only if every machine matches the cluster directory and its member is healthy. Each
+//! remaining difference is a *leftover*: one message with the finding and the command that repairs it. The
+//! advice must be safe to follow, so a remedy that loses nothing, such as a restart, comes before `replace`
+//! or `recover`.
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, quorum};
@@ -10,9 +15,9 @@ use crate::cli::deployment::cluster::world::{
 const REJECTION_REMEDY: &str =
     "Check the member's server certificate, the files and the user that cluster.env names, and the clocks";
 
-/// Waits for what may still change by itself, and then lists what differs from the directory.
+/// Waits for what may still change by itself, and then lists what differs from the cluster directory.
 pub(super) fn of(situation: &Situation<'_>) -> Next {
-    // Otherwise the run would advise replacing a member that is only starting.
+    // Wait for a member that is starting. Otherwise the run would advise replacing it.
     if let Some(reachable) = situation
         .reachable()
         .find(|reachable| reachable.host.is_in_transition())
@@ -22,7 +27,8 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
     if let Some(cause) = membership::unmet(situation) {
         return Next::Refuse(cause);
     }
-    // A user who saw the rotation succeed could discard the old key while data still needs it.
+    // `rotate-key` waits until all data is re-encrypted. A user who saw it succeed earlier could discard the
+    // old key while data still needs that key.
     let is_converting = |reachable: &Reachable<'_>| {
         reachable.host.is_serving()
             && reachable
@@ -48,10 +54,11 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
     Next::Done(leftovers)
 }
 
-/// Returns a line for each machine that the run was to change, and could not ask.
+/// Returns a line for each machine that the run was to change, and could not reach.
 pub(super) fn unreachable(situation: &Situation<'_>) -> Vec<String> {
     let line = |machine: &Machine| match &machine.reach {
-        // The cause is then likely the workstation's, and a replacement would need a quorum anyway.
+        // If no machine is reachable, the cause is probably on the workstation. Advice to replace a member
+        // would not help either, because that needs a quorum.
         Reach::Unreachable(cause)
             if machine.intent.is_managed() && situation.reachable().next().is_none() =>
         {
@@ -75,7 +82,7 @@ pub(super) fn unreachable(situation: &Situation<'_>) -> Vec<String> {
     situation.world.machines.iter().filter_map(line).collect()
 }
 
-/// Returns how a machine still differs from the directory, and the remedy.
+/// Returns how a machine still differs from the cluster directory, and the remedy.
 fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<String> {
     let name = &reachable.machine.name;
     let host = reachable.host;
@@ -110,7 +117,8 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
             state(host),
             restart_command(situation, &[name])
         ),
-        // `no_quorum` gives the cause. The member may be healthy.
+        // The members reject the workstation's certificate, which `no_quorum` reports. This member may be
+        // healthy.
         _ if situation.world.lockout.is_some() && matches!(host.condition, Condition::Unknown(_)) => {
             return None;
         }
@@ -190,7 +198,7 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
     )
 }
 
-/// Returns the advice to take back a member that an unfinished removal has stopped, if there is one. The
+/// Returns the advice to add back a member that an unfinished removal has stopped, if there is one. The
 /// quorum may need its vote.
 fn advice_to_readd_leaving_member(situation: &Situation<'_>) -> Option<String> {
     let is_leaver = |reachable: &Reachable<'_>| {
@@ -205,9 +213,9 @@ fn advice_to_readd_leaving_member(situation: &Situation<'_>) -> Option<String> {
     ))
 }
 
-/// Returns the advice to take back a voter that the cluster has and the directory lacks, if there is one. An
-/// interrupted removal leaves such a member stopped and with its data, and only the command that removes it
-/// asks its machine.
+/// Returns the advice to add back a voter that the cluster lists but the cluster directory does not, if there
+/// is one. An interrupted `remove` leaves such a member stopped, with its data intact. No other command
+/// connects to its machine, so the member list is the only evidence of it.
 fn advice_to_readd_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
     let view = situation.newest_view()?;
     let is_unlisted = |entry: &&Entry| {

@@ -191,8 +191,8 @@ fn before_switch(situation: &Situation<'_>) {
     );
 }
 
-/// Asserts that no member but `exception` runs or starts at boot. The user vouches for the machines that
-/// cannot be asked, by naming them in `--without`.
+/// Asserts that no member but `exception` runs or starts at boot. The user vouches for the machines that are
+/// unreachable, by naming them in `--without`.
 fn assert_old_cluster_is_down(situation: &Situation<'_>, exception: Option<usize>) {
     for (index, machine) in situation.world.machines.iter().enumerate() {
         let is_down = match machine.host() {

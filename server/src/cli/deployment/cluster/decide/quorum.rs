@@ -1,7 +1,7 @@
-//! Which members the cluster can do without, by the members' own reports.
+//! Answers whether the cluster keeps its quorum without a member, according to the members' own reports.
 //!
-//! A member counts as serving only if its machine was asked. A run holds a lock on each such machine, so two
-//! runs can never both count a quorum.
+//! A member counts as healthy here only if its machine is reachable over SSH, because the run holds a lock on
+//! each such machine. Two concurrent runs therefore never both count a quorum, and never each stop a member.
 
 use super::situation::{Reachable, Situation};
 use crate::cli::deployment::cluster::world::{Condition, Entry, Intent, Role, Suffrage, View};
@@ -11,7 +11,7 @@ pub(super) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Returns the number of voters: from a member's report, or else from the directory.
+/// Returns the number of voters: from a member's report, or else from the cluster directory.
 pub(super) fn voter_count(situation: &Situation<'_>) -> usize {
     match situation.newest_view() {
         Some(view) => view
@@ -25,7 +25,7 @@ pub(super) fn voter_count(situation: &Situation<'_>) -> usize {
     }
 }
 
-/// Whether the member of `machine` is a voter: by a member's report, or else by the directory.
+/// Whether the member of `machine` is a voter: by a member's report, or else by the cluster directory.
 pub(super) fn votes(situation: &Situation<'_>, machine: usize) -> bool {
     let machine = &situation.world.machines[machine];
     match situation.newest_view() {
@@ -36,9 +36,9 @@ pub(super) fn votes(situation: &Situation<'_>, machine: usize) -> bool {
     }
 }
 
-/// Returns the size of the largest group of serving voters that one of them is connected to, without the
-/// member `absent_member`. A plain count would include voters that reach each other only through
-/// `absent_member`, and that could elect no leader without it.
+/// Returns how many healthy voters would be left to elect a leader without `absent_member`: the most that any
+/// one of them is connected to, including itself. A plain count would include voters that reach each other
+/// only through `absent_member`.
 pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&Entry>) -> usize {
     let serving_machines = situation
         .reachable()
@@ -57,7 +57,8 @@ pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&
     views.iter().map(group_size).max().unwrap_or(0)
 }
 
-/// Returns the most voters that a serving member is connected to, whether or not their machines were asked.
+/// Returns the most voters that a serving member is connected to, whether or not their machines are
+/// reachable.
 pub(super) fn connected_voters(situation: &Situation<'_>) -> usize {
     let is_connected_voter = |entry: &&Entry| entry.suffrage == Suffrage::Voter && entry.is_connected;
     let serving_machines = situation
@@ -85,14 +86,15 @@ pub(super) fn may_stop(situation: &Situation<'_>, Reachable { index, machine, ho
     match host.condition {
         // The process may hold the last copy of the data, which its exit would destroy.
         _ if host.has_missing_files() => false,
-        // One or two voters can spare no member, so a refusal would forbid every change. They pause instead.
+        // A cluster of one or two voters loses its quorum during any restart, so a refusal would forbid every
+        // change. Such a cluster pauses instead.
         Condition::Serving => voters <= 2 && serving_without(situation, None) == voters,
         // During an election, a member that the quorum needs looks like one that does not serve.
         _ if !host.is_settled => false,
         // The member itself reports that it does not serve, and the restart may be its repair.
         Condition::Stopped | Condition::NotServing(_) => true,
-        // A member that ignores this program may still vote. It is stopped only if no serving member is
-        // connected to it, or if too few voters run for any quorum.
+        // A member that does not respond to the workstation may still vote. It is stopped only if no healthy
+        // member is connected to it, or if too few voters run for any quorum.
         Condition::Unknown(_) => match situation.entry(machine) {
             Some(entry) => !has_serving_peer(situation, entry),
             None => {
@@ -116,7 +118,7 @@ pub(super) fn possibly_serving(situation: &Situation<'_>) -> usize {
         .count()
 }
 
-/// Returns the number of voters whose machines cannot be asked. Each of them may be serving.
+/// Returns the number of voters whose machines are unreachable. Each of them may be serving.
 fn unobserved_voters(situation: &Situation<'_>) -> usize {
     let machines = situation.world.machines.iter().enumerate();
     machines

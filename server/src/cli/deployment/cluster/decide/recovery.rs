@@ -1,8 +1,13 @@
-//! The first half of `restore` and `recover`, which stops the old cluster and puts its data out of use.
+//! Decides the first half of `restore` and `recover`, which stops the old cluster and replaces its data.
 //!
-//! It ends with [`Step::Switch`]. From there the ordinary rules start the members that have data, and add the
-//! others. Until then no member but a forced survivor runs or starts at boot, so an interruption never leaves
-//! two clusters.
+//! * `restore` stops every member, and restores the snapshot on each voter.
+//! * `recover` stops every member, reads the end of each log, and starts the member with the newest log once
+//!   with `--force-new-cluster`. That member is the *survivor*, and this start *forces* it. When the survivor
+//!   is healthy, the data of all other members is moved aside.
+//!
+//! Both end with [`Step::Switch`], which records that no machine has the old cluster's data in place. From
+//! there, the ordinary rules start the members that have data, and add the others. Before the switch, no
+//! member except the forced survivor runs or starts at boot, so an interruption never leaves two clusters.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +18,7 @@ use crate::cli::deployment::cluster::world::{
     Condition, Data, Entry, HostState, Intent, Machine, Next, Recovery, Role, Step, Suffrage, View,
 };
 
-/// Refuses a recovery while members that it cannot stop serve as a quorum. They would go on acknowledging
+/// Refuses a recovery while members that it cannot stop serve as a quorum. They would continue acknowledging
 /// writes beside the recovered cluster, whatever `--without` says.
 pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
     situation.pending_recovery()?;
@@ -42,8 +47,8 @@ pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
     })
 }
 
-/// Whether a machine is that of the member `entry` of `view`. One that has a copy of its disk at another
-/// address is not, unless it serves there.
+/// Whether stopping this machine would stop the member `entry` of `view`. A machine with a copy of that
+/// member's disk at another address does not count, unless the member is healthy there.
 fn runs(reachable: Reachable<'_>, view: &View, entry: &Entry) -> bool {
     (!reachable.machine.has_moved || reachable.host.is_serving())
         && Situation::entry_in(view, reachable.machine) == Some(entry)
@@ -55,8 +60,8 @@ fn has_moved(situation: &Situation<'_>, machine: &Machine) -> bool {
     machine.has_moved || situation.is_listed_elsewhere(machine)
 }
 
-/// Returns the step that halts the next machine which the command line has moved, unless a survivor is
-/// forced.
+/// Returns the step that stops the next member to which the command line gives a new address. The chosen
+/// survivor is exempt.
 pub(super) fn halt_of_moved(situation: &Situation<'_>) -> Option<Step> {
     situation.pending_recovery()?;
     let is_next = |reachable: &Reachable<'_>| {
@@ -70,7 +75,8 @@ pub(super) fn halt_of_moved(situation: &Situation<'_>) -> Option<Step> {
         .map(|reachable| Step::Halt(reachable.index))
 }
 
-/// Refuses to force a cluster while that would lose writes without need.
+/// Refuses `recover` while forcing a new cluster is impossible, or would lose writes that a safer remedy
+/// keeps.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     if situation.pending_recovery() != Some(&Recovery::Force) {
         return None;
@@ -117,7 +123,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             ))
         ))
     } else if possibly_serving(situation) >= quorum {
-        // The members may refuse only this program, for example because its certificate has expired.
+        // The members may refuse only the workstation, for example because its certificate has expired.
         Some(format!(
             "a quorum of members is running, and may be serving clients: {}",
             outcome::describe_non_serving(situation)
@@ -144,8 +150,9 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     }
 }
 
-/// Returns the number of members that only `--without` names, while no member reports its list. Without them,
-/// the survivors would look like a quorum as soon as the run has stopped them.
+/// Returns the number of members that `--without` names but the cluster directory does not list, while no
+/// member reports the member list. They count towards the size of the old cluster. Otherwise the survivors
+/// would look like a quorum as soon as the run has stopped them.
 fn uncounted_members(situation: &Situation<'_>) -> usize {
     let is_unknown = |name: &&String| {
         !situation
@@ -193,7 +200,7 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
         reachable.index != index && could_vote && (has_data || may_serve)
     };
     let returned_voters: Vec<_> = situation.reachable().filter(is_back).collect();
-    // A forced survivor reports only itself, so the directory gives the size of the old cluster.
+    // A forced survivor reports only itself, so the cluster directory gives the size of the old cluster.
     let voters = situation
         .world
         .machines
@@ -240,12 +247,13 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
 }
 
 /// Returns the next step of a restore whose data gets `cluster_id`. All members stop first. Otherwise the old
-/// cluster would go on acknowledging writes that the restore discards.
+/// cluster would continue acknowledging writes that the restore discards.
 fn restore(situation: &Situation<'_>, cluster_id: &str) -> Step {
     let data_step = |reachable: Reachable<'_>| match &reachable.host.data {
         // This machine is done. Another restore on it would never let the run end.
         Data::Of(identity) if identity.cluster_id == cluster_id => None,
-        // The machine gets the settings with the new place only once the old place has no data.
+        // The cluster directory names another data directory. The machine gets that setting only once the old
+        // data directory is empty, because only its current settings say where the old data is.
         Data::Of(_) | Data::Incomplete if reachable.host.changes_data_directory => {
             Some(Step::SetAside(reachable.index))
         }
@@ -256,7 +264,8 @@ fn restore(situation: &Situation<'_>, cluster_id: &str) -> Step {
         // After the switch, a replica or a member that is left out could be started on its old data.
         Data::Of(_) | Data::Incomplete => Some(Step::SetAside(reachable.index)),
     };
-    // A machine with data can refuse the new revision. If it does so first, no data has changed yet.
+    // Machines with data are restored first, because such a machine can reject the new revision as too low.
+    // If the first machine does, no data has changed yet.
     let (with_data, empty): (Vec<_>, Vec<_>) = situation
         .reachable()
         .partition(|reachable| reachable.host.data != Data::None);
@@ -272,8 +281,8 @@ fn survivors<'a>(situation: &Situation<'a>) -> impl Iterator<Item = Reachable<'a
         .filter(|reachable| matches!(reachable.host.data, Data::Of(_)))
 }
 
-/// Returns the survivor that is known to be forced. The record alone does not show that, because it is
-/// written first.
+/// Returns the survivor, if it is known to have been started with `--force-new-cluster`. The recovery's
+/// record alone does not prove that, because the record is written before the start.
 fn forced_survivor<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
     let run_state = situation.run_state;
     survivors(situation).find(|reachable| {
@@ -282,10 +291,11 @@ fn forced_survivor<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
     })
 }
 
-/// Returns the next step towards the forced start of the survivor with the newest log.
+/// Returns the next step towards forcing the member with the newest log.
 ///
-/// Every survivor first runs, because only a running member knows how many voters there are. By the
-/// directory's count alone, the run could overrule survivors that are a quorum.
+/// Every member that has data is started first, because only a running member reports how many voters the
+/// cluster has. If the run relied on the count in the cluster directory, it could force a new cluster
+/// although the remaining members are a quorum.
 fn choose_survivor(situation: &Situation<'_>) -> Next {
     let run_state = situation.run_state;
     let is_checking_for_quorum = run_state
@@ -328,8 +338,9 @@ fn choose_survivor(situation: &Situation<'_>) -> Next {
     {
         return Next::Do(Step::ReadLog(unread_survivor.index));
     }
-    // An older log could lack acknowledged writes. Among equal logs a voter wins, because it keeps its role.
-    // A member that was removed comes last, because its log may be that of a cluster which was given up.
+    // The newest log wins, because an older log could be missing acknowledged writes. Among equal logs a
+    // voter wins, because its role need not change. A removed member comes last, because its log may belong
+    // to a cluster that an earlier recovery abandoned.
     let newest_survivor = survivors(situation).max_by_key(|reachable| {
         (
             !reachable.host.was_removed,

@@ -1,5 +1,8 @@
-//! Which member starts or restarts next: first those that do not serve, together, and then the others one at
-//! a time.
+//! Decides which member starts or restarts next.
+//!
+//! Members that are down or unhealthy go first and all at once, because they may need each other for a
+//! quorum. Healthy members follow in a rolling restart: one at a time, the leader last, and each only after
+//! the previous one is healthy again.
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, outcome, quorum};
@@ -23,7 +26,7 @@ pub(super) fn is_due(situation: &Situation<'_>, reachable: Reachable<'_>) -> boo
 /// Whether a machine has a member that the cluster expects, and that the run is not about to replace. A
 /// member that has lost its data must not start, because it no longer knows its vote and its log.
 fn may_run(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
-    // The founders of a new cluster run before they have data.
+    // The initial members of a new cluster run before they have data.
     let is_bootstrapping = situation.world.lacks_bootstrap_record && reachable.host.is_running();
     (is_bootstrapping
         || matches!(
@@ -59,7 +62,7 @@ pub(super) fn wait_for_started(situation: &Situation<'_>) -> Option<Next> {
     let running_voters = situation
         .reachable()
         .filter(|reachable| reachable.host.is_running() && quorum::votes(situation, reachable.index));
-    // With too few voters running, no member can come to serve, and the wait would only time out.
+    // With too few voters running, no member can become healthy, and the wait would only time out.
     let lacks_running_quorum = situation.serving_view.is_none()
         && running_voters.count() < quorum::majority(quorum::voter_count(situation));
     let is_awaited = |reachable: &Reachable<'_>| {
@@ -93,7 +96,8 @@ pub(super) fn next_serving(situation: &Situation<'_>) -> Option<Next> {
     {
         return Some(outcome::wait_for(unsettled_machine));
     }
-    // The quorum of five voters could spare a second member, but whatever broke the first would break it too.
+    // A member failed during this run. A cluster of five voters could tolerate another restart, but whatever
+    // broke the first member would probably break the second too.
     if let Some(machine) = lost_during_run(situation) {
         return (!situation.changes_members())
             .then(|| Next::Refuse(outcome::halted_rollout(situation, machine, &machines_to_restart)));

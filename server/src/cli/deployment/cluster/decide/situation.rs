@@ -14,7 +14,7 @@ pub(super) struct Situation<'a> {
     pub serving_view: Option<&'a View>,
 }
 
-/// A machine that has responded over ssh, with its index in [`World::machines`] and its observed state.
+/// A machine that is reachable over SSH, with its index in [`World::machines`] and its observed state.
 #[derive(Clone, Copy)]
 pub(super) struct Reachable<'a> {
     pub index: usize,
@@ -22,17 +22,17 @@ pub(super) struct Reachable<'a> {
     pub host: &'a HostState,
 }
 
-/// What a machine is to the cluster.
+/// How a machine and its data relate to the cluster's member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// The machine has the data of a member. While no member serves, any complete data counts whose member is
-    /// not known to be removed.
+    /// The machine has the data of a listed member. While no member is healthy, there is no current list, so
+    /// any complete data counts unless its member is known to be removed.
     Member,
-    /// The cluster lists a member at its address that has never served, and it has no data.
+    /// The cluster lists a member at this address that has never started, and the machine is empty.
     Unstarted,
-    /// The machine lacks the data of its member.
+    /// The member's data is missing, incomplete or that of another member, so the member must not start.
     DataLost,
-    /// The cluster lists no member for it.
+    /// The cluster lists no member for this machine.
     NotListed,
 }
 
@@ -50,7 +50,7 @@ impl<'a> Situation<'a> {
         }
     }
 
-    /// Returns the machines that have responded.
+    /// Returns the reachable machines.
     pub(super) fn reachable(&self) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
         let machines = self.world.machines.iter().enumerate();
         machines.filter_map(|(index, machine)| {
@@ -62,7 +62,7 @@ impl<'a> Situation<'a> {
         })
     }
 
-    /// Returns the machines that have responded, and are to match the directory.
+    /// Returns the reachable machines, and should match the cluster directory.
     pub(super) fn managed(&self) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
         self.reachable()
             .filter(|reachable| reachable.machine.intent.is_managed())
@@ -76,7 +76,8 @@ impl<'a> Situation<'a> {
         self.serving_view.or(views.max_by_key(|view| view.applied_index))
     }
 
-    /// Returns the recovery that has yet to put the old cluster's data out of use.
+    /// Returns the run's `restore` or `recover`, until
+    /// [`Step::Switch`](crate::cli::deployment::cluster::world::Step::Switch) has ended its first half.
     pub(super) fn pending_recovery(&self) -> Option<&'a Recovery> {
         match self.run_state.has_switched {
             true => None,
@@ -117,7 +118,7 @@ impl<'a> Situation<'a> {
         Self::entry_in(self.serving_view?, machine)
     }
 
-    /// Whether the directory has the member `entry` of `view`.
+    /// Whether the cluster directory has the member `entry` of `view`.
     pub(super) fn is_in_directory(&self, view: &'a View, entry: &Entry) -> bool {
         let mut staying_machines = self
             .world
@@ -127,7 +128,7 @@ impl<'a> Situation<'a> {
         staying_machines.any(|machine| Self::entry_in(view, machine).is_some_and(|own| own.id == entry.id))
     }
 
-    /// Whether the command line gives up the member `entry`, which the directory lacks.
+    /// Whether the command removes the member `entry`, or excludes it with `--without`.
     pub(super) fn is_excluded(&self, entry: &Entry) -> bool {
         let mut leaving_machines = self
             .world
@@ -160,13 +161,14 @@ impl<'a> Situation<'a> {
         match Self::entry_in(view, machine) {
             None => Standing::NotListed,
             Some(entry) if has_data_of(machine, view, entry) => Standing::Member,
-            // Only a member that has never served may start empty. Any other could vote twice in one term.
+            // Only a member that has never started may start empty, and such a member has no name yet. Any
+            // other member has forgotten its vote, and could vote twice in one term.
             Some(entry) if entry.name.is_empty() && host.data == Data::None => Standing::Unstarted,
             Some(_) => Standing::DataLost,
         }
     }
 
-    /// Returns the quoted command line of the subcommand `verb`, with `operands` after the directory.
+    /// Returns the quoted command line of the subcommand `verb`, with `operands` after the cluster directory.
     pub(super) fn command(&self, verb: &str, operands: &str) -> String {
         let line = format!("kelson cluster {verb} {} {operands}", self.world.directory);
         format!("'{}'", line.trim_end())

@@ -1,6 +1,8 @@
-//! What a run takes back when it ends without having reached its goal.
+//! Decides which of its starts and stops a run reverts when it ends without reaching its goal.
 //!
-//! Only starts and stops are taken back. Once data has changed, the way leads forward, by a repeated command.
+//! For example, a `restore` stops all members, and then the first machine rejects the snapshot. The old data
+//! is intact, so the run starts the members again instead of leaving the cluster down. Once any data has
+//! changed, nothing is reverted, and the operator must repeat the command to finish it.
 
 use super::delivery::has_failed;
 use super::situation::{Reachable, Situation};
@@ -14,7 +16,8 @@ pub(crate) fn restarts(before: &World, now: &World, goal: &Goal, run_state: &Run
     let has_same_data = |reachable: Reachable<'_>| {
         former_host(&reachable).is_some_and(|former| former.data == reachable.host.data)
     };
-    // A forced start leaves the ids as they are.
+    // Restart nothing if data has changed. A forced start does not change the ids in the data, so it needs
+    // its own condition.
     if run_state.has_switched || run_state.survivor.is_some() || !situation.reachable().all(has_same_data) {
         return Vec::new();
     }

@@ -59,7 +59,7 @@ pub(crate) struct Record {
 pub(crate) struct MigrationRecord {
     /// The server that the run has last been going to.
     pub goal: Server,
-    /// The cluster id and the hash that etcd had before the move.
+    /// The cluster id and the hash that etcd had before the migration.
     pub etcd_hash: Option<(u64, Hash)>,
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct Report {
     pub hash: Option<Hash>,
 }
 
-/// Checks the move to Kelson.
+/// Checks the migration to Kelson.
 pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
     let mut report = survey(fleet, Request::CheckMove, |_| true);
     let findings = &mut report.findings;
@@ -83,7 +83,7 @@ pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
     report
 }
 
-/// Checks the way back to etcd, on the machines that Kelson is in charge of. Static pods would get `image`.
+/// Checks the rollback to etcd, on the machines that Kelson is in charge of. Static pods would get `image`.
 pub(crate) fn of_leave(fleet: &mut Fleet, image: Option<String>) -> Report {
     // Without a quorum, a member that has lost its data cannot be replaced first. So it stays behind.
     let can_replace = !fleet.world().serving(Server::Kelson).is_empty();

@@ -154,7 +154,7 @@ impl Site {
     }
 
     /// Whether the machine has data of Kelson, and has not gone back to etcd. A member that still waits on
-    /// etcd's files has such data only from an earlier move.
+    /// etcd's files has such data only from an earlier migration.
     fn is_on_kelson(&self) -> bool {
         self.state.as_ref().is_ok_and(|state| {
             let has_etcds_files = state.data.is_some_and(|data| data.format == Server::Etcd);
@@ -167,7 +167,7 @@ impl Site {
         })
     }
 
-    /// Whether the machine has an etcd that no move has touched.
+    /// Whether the machine has an etcd that no migration has touched.
     fn has_unmigrated_etcd(&self) -> bool {
         self.state
             .as_ref()
@@ -192,7 +192,7 @@ impl Site {
 pub(crate) struct Fleet {
     /// One site for each member. That of a member whose machine was not found has no agent.
     pub sites: Vec<Site>,
-    /// The machines that have none of the members, or that cannot be asked.
+    /// The machines that have none of the members, or that are unavailable.
     pub strays: Vec<Site>,
     /// What the machines have shown since the last step.
     signs: BTreeSet<(usize, bool, Option<Data>, Option<u64>)>,
@@ -280,8 +280,8 @@ fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
     }
 }
 
-/// Treats the machines as lost on which a playbook has installed etcd after the move. Their new cluster can
-/// have the ids of the adopted one, so a majority of them would pass for a finished way back.
+/// Treats the machines as lost on which a playbook has installed etcd after the migration. Their new cluster
+/// can have the ids of the adopted one, so a majority of them would pass for a finished rollback.
 fn exclude_rebuilt_machines(sites: &mut [Site]) {
     const CAUSE: &str = "its etcd was not part of the migration, and does not have the cluster's data; see \
          docs/migration.md#a-machine-is-rebuilt";
@@ -413,7 +413,7 @@ impl Fleet {
         self.sites.iter().filter_map(|site| site.state.as_ref().ok())
     }
 
-    /// Whether no move has touched any of the machines that have responded.
+    /// Whether no migration has touched any of the machines that have responded.
     pub(crate) fn has_only_unmigrated_etcd(&self) -> bool {
         let mut responding = self.sites.iter().filter(|site| site.state.is_ok()).peekable();
         responding.peek().is_some() && responding.all(Site::has_unmigrated_etcd)

@@ -1,8 +1,8 @@
-//! Migrates a whole cluster from etcd to Kelson, or back, for `kelson cluster adopt` and `leave`.
+//! Migrates a whole cluster from etcd to Kelson for `kelson cluster adopt`, or rolls it back for `leave`.
 //!
-//! A run is one loop: observe all machines, decide one step, and take it on several machines at once. The
-//! undo of a failed adoption and `leave` are the same rules. `docs/internals/cluster-commands.md` explains
-//! why they lose no write.
+//! A run is one loop: observe all machines, decide one step, and take that step on several machines at once.
+//! `host_migration` does the work on each machine. A failed migration is rolled back by the same rules as
+//! `leave`. `docs/internals/cluster-commands.md` explains why those rules lose no write.
 //!
 //! Each module imports only those in the rows below it.
 //!

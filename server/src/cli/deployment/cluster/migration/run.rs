@@ -27,7 +27,7 @@ use crate::cli::migration::check_adoption::Hash;
 /// How often a run says that it still works or waits.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a move needs that begins while etcd is in charge everywhere.
+/// What a migration needs that begins while etcd is in charge everywhere.
 pub(crate) struct Beginning {
     /// The cluster's directory, with its planned files.
     pub directory: Option<Directory>,
@@ -54,7 +54,7 @@ pub(crate) struct Migration {
     /// The command line that continues this run after an interruption.
     command: String,
     pub beginning: Option<Beginning>,
-    /// The hash that etcd had before the move, with its cluster id.
+    /// The hash that etcd had before the migration, with its cluster id.
     reference: Option<(u64, Hash)>,
     /// Whether a member has had that hash.
     pub has_equal_hash: bool,

@@ -1,5 +1,9 @@
-//! [`Differences`]: compares three states of a member: what the command wants, what is installed, and what
-//! is running. No I/O.
+//! [`Differences`]: compares three states of a member: what the command wants, what is installed, and what is
+//! running. No I/O.
+//!
+//! A difference between the first two needs a delivery, and a difference from the running process needs a
+//! restart. For example, if a run is interrupted after it installed a new `kelson.env`, the next run finds
+//! the files up to date. It still restarts the member, because the process's environment has the old values.
 
 use super::health::RunningKey;
 use super::ownership::has_own_settings;
@@ -20,7 +24,8 @@ use crate::cli::deployment::setup::trust_log::{self, Change, Log};
 use crate::cli::deployment::setup::{data_keys, revocation};
 use crate::config::flags;
 
-/// The variables that a running member has no further use for, so that their change needs no restart.
+/// The variables that matter only for a member's first start on its data, so that changing them needs no
+/// restart.
 const FOR_ONE_START: [&str; 4] = [
     "ETCD_INITIAL_CLUSTER",
     CLUSTER_STATE,
@@ -32,7 +37,8 @@ const FOR_ONE_START: [&str; 4] = [
 /// not among them, because only a restart ends the open connections of a revoked client.
 const RELOADED_SUFFIXES: [&str; 4] = ["CERT_FILE", "KEY_FILE", "CA_FILE", "PEER_CRL_FILE"];
 
-/// Where the binary is that a machine is to have.
+/// Whether the binary that a machine should run is installed, only uploaded beside the installed one, or
+/// absent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum BinaryState {
     #[default]
@@ -108,7 +114,7 @@ impl Differences<'_> {
         }
     }
 
-    /// Describes how the running member differs from the directory.
+    /// Describes how the running member differs from the cluster directory.
     pub(super) fn restart_reasons(&self) -> Vec<String> {
         if !self.facts.is_running {
             return Vec::new();
@@ -140,7 +146,8 @@ impl Differences<'_> {
         })
     }
 
-    /// Whether the machine's file of keys, or the running member, has another first key than the directory.
+    /// Whether the machine's file of keys, or the running member, has another first key than the cluster
+    /// directory.
     pub(super) fn lags_behind_first_key(&self) -> bool {
         self.wanted_keys().is_some_and(|wanted| {
             data_keys::active_id(wanted) != data_keys::active_id(&self.facts.keys)
@@ -148,7 +155,7 @@ impl Differences<'_> {
         })
     }
 
-    /// Returns what makes the machine match the directory.
+    /// Returns what makes the machine match the cluster directory.
     pub(super) fn delivery(&self) -> Delivery {
         let files = self.changed_files();
         let installed_settings = self.facts.settings.clone().unwrap_or_default();
@@ -160,8 +167,9 @@ impl Differences<'_> {
         let restarts_for_file = files.iter().any(|(path, _)| self.is_restarted_for(path));
         let can_fail =
             has_binary || self.lags_behind_first_key() || restarts_for_file || !variables.is_empty();
-        // Once `kelson.env` has lost a variable such as `HTTPS_PROXY`, a later run would take the process's
-        // copy for one from systemd. Without the mark, that run would skip the restart.
+        // After a variable such as `HTTPS_PROXY` is deleted from `kelson.env`, a later run would assume that
+        // the running process got it from systemd, and would skip the restart. So the delivery marks the
+        // process as stale.
         let deletes_unprefixed_variable = variables
             .iter()
             .any(|name| !has_setting_prefix(name) && !self.member.variables.contains_key(*name));
@@ -174,8 +182,8 @@ impl Differences<'_> {
         }
     }
 
-    /// Returns why the directory's description cannot be applied. `directory` is that directory as a word of
-    /// a command line.
+    /// Returns why the member's settings and files cannot be deployed to this machine. `directory` is the
+    /// path of the cluster directory, quoted for a shell.
     pub(super) fn obstacle(&self, directory: &str) -> Option<String> {
         let member = self.member;
         let facts = self.facts;
@@ -235,7 +243,7 @@ impl Differences<'_> {
                 files.push((path.clone(), contents));
             }
         }
-        // The log is put in place last, so that it never shows a change which the machine lacks.
+        // `trust.log` is installed last, so that it never records a change which the machine does not have.
         let mut log = if self.has_records_of_other_cluster() {
             Log::default()
         } else {
@@ -246,13 +254,13 @@ impl Differences<'_> {
         files
     }
 
-    /// Whether the machine's records are those that an earlier cluster has left. They are dropped, because
-    /// they would count once the machine has data.
+    /// Whether the machine's `trust.log` and `issued.json` were left by an earlier cluster. They are then
+    /// replaced instead of merged, because they would count as this cluster's once the machine has data.
     fn has_records_of_other_cluster(&self) -> bool {
         self.facts.data == Data::None && !has_own_settings(self.member, self.facts)
     }
 
-    /// Returns the machine's record of serial numbers, with those of the directory's record `wanted`.
+    /// Returns the machine's record of serial numbers, with those of the cluster directory's record `wanted`.
     fn serial_numbers(&self, wanted: &[u8]) -> Vec<u8> {
         let undelivered = self.member.log().without(&self.facts.trust_log);
         let drops_old_ca = undelivered
@@ -263,7 +271,8 @@ impl Differences<'_> {
                 record.merge(&wanted);
                 record.json().into()
             }
-            // The user repairs a directory's record that is corrupt. It must not replace the machine's.
+            // The cluster directory's record is corrupt, and the user must repair it. It must not replace the
+            // machine's.
             (Some(_), None) => self.facts.issued.clone(),
             _ => wanted.to_vec(),
         }

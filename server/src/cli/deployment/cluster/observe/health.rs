@@ -1,4 +1,7 @@
-//! [`Health`]: what a member's answer shows about it. No I/O.
+//! [`Health`]: classifies a member's response to a status request as serving, not serving or unknown. No I/O.
+//!
+//! The difference between the last two matters for safety. A member that reports that it does not serve can
+//! be restarted without harm. A member without a usable response may still be part of the quorum.
 
 use crate::base::problem_kind::ProblemKind;
 use crate::cli::deployment::cluster::desired::DesiredMember;
@@ -65,7 +68,8 @@ impl Health {
             is_rejecting: false,
         };
         match answer {
-            // Otherwise one member could be counted twice towards the quorum.
+            // Another member responds at this URL. Accepting its report would count that member twice towards
+            // the quorum.
             Answer::Report { report, .. } if report.name != member.name => without_report(
                 Condition::Unknown(format!("the member {} answers at its URL", report.name)),
                 Work::None,

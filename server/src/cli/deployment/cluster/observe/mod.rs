@@ -1,11 +1,20 @@
-//! Turns what the machines and the members report into the world that `decide` reads.
+//! The "observe" part of the loop: turns what the machines and the members report into the `World` that
+//! `decide` reads.
 //!
-//! `site.rs` follows one machine through a run, and is the only file that does I/O. `ownership.rs` says whose
-//! machine it is, and `target.rs` what it is to run. `differences.rs` compares it with that, `undone.rs`
-//! finds the changes that an outdated directory would undo, and `start.rs` finds what would fail a start.
-//! `recreation.rs` says what a re-created member gets, and `validity.rs` checks the dates of certificates.
-//! `revocations.rs` finds the members that accept a revoked client.
-//! `health.rs` reads the member's answer, and `progress.rs` follows that over time.
+//! Each observation has two sources. A script reports the *facts* of a machine over SSH: its files, its
+//! service and its data. The member reports its own status on its client port. The sources are independent,
+//! because a member can be healthy while SSH fails, and the reverse.
+//!
+//! | file | answers |
+//! |---|---|
+//! | `site.rs` | What is known about one machine during the run? Only this file does I/O. |
+//! | `ownership.rs` | Does the machine belong to this cluster and this member? |
+//! | `target.rs`, `recreation.rs` | Which settings and files should the machine have after this command? |
+//! | `differences.rs` | What must be deployed, and does the member need a restart? |
+//! | `undone.rs` | Would deploying from this copy of the cluster directory undo a newer change? |
+//! | `start.rs`, `validity.rs` | Would the member fail to start, for example with an expired certificate? |
+//! | `revocations.rs` | Does the member still accept a revoked client? |
+//! | `health.rs`, `progress.rs` | Is the member healthy, still starting, or stuck? |
 
 mod differences;
 mod health;
@@ -98,8 +107,9 @@ pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
     sites.iter().map(machine).collect()
 }
 
-/// Describes a change that the directory lacks, and that a run on `sites` would undo. `machines` are those
-/// sites in the world. Also returns the `--set` flags that would revert the settings among such changes.
+/// Describes a change that the cluster directory does not have, and that a run on `sites` would undo.
+/// `machines` are those sites in the world. Also returns the `--set` flags that would revert the settings
+/// among such changes.
 pub(super) fn undone_change(
     sites: &[Site],
     machines: &[Machine],
@@ -114,8 +124,9 @@ pub(super) fn undone_change(
     let reachable_sites = present_sites
         .filter(|(_, machine)| machine.host().is_some())
         .map(|(site, _)| site);
-    // A new member gets all of the directory's files, and has no log of its own. So it would lack every
-    // change that the directory would undo on another machine.
+    // A new member gets all files of the cluster directory, and has no `trust.log` of its own to compare
+    // with. So if the run installs a member, the other machines are compared in full: the new member would
+    // miss any change that they have and the directory does not.
     let installs_member = reachable_sites.clone().any(|site| {
         site.intent.is_managed()
             && site.final_scope() == Scope::Everything

@@ -1,4 +1,7 @@
-//! Whether a machine belongs to the member that the directory has at its address. No I/O.
+//! Checks that a machine belongs to the member that the cluster directory lists at its address. No I/O.
+//!
+//! A mistyped or reused address can lead to a machine of another cluster or of another member. Deploying to
+//! such a *foreign* machine would overwrite its keys and settings, so a run never changes it.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +25,7 @@ pub(super) fn own_clusters<'a>(
 }
 
 /// Returns why the machine must be left alone, if it runs or stores another member. A machine that does
-/// neither is free. `directory` is the cluster's directory as a word of a command line.
+/// neither is free. `directory` is the path of the cluster directory, quoted for a shell.
 ///
 /// No remedy deletes data, because the machine may hold the only copy.
 pub(super) fn foreign(
@@ -94,7 +97,8 @@ pub(super) fn is_installed(member: &DesiredMember, facts: &Facts) -> bool {
         && (has_own_settings(member, facts) || has_data)
 }
 
-/// Whether the machine's settings record a start of the cluster that the directory does not know of.
+/// Whether the machine's settings show that the cluster was bootstrapped, although the cluster directory does
+/// not.
 pub(super) fn has_bootstrap_record(member: &DesiredMember, facts: &Facts) -> bool {
     member.bootstraps && has_own_settings(member, facts) && facts.setting(CLUSTER_STATE) == Some("existing")
 }
@@ -124,9 +128,9 @@ pub(super) fn unknown_peers(
 
 /// Whether the machine's files are from this cluster.
 ///
-/// A directory from `pull` has a random id for that, because many clusters share a token or a CA. In any
-/// other directory, the same peer CA or the same token counts. By the CA alone, every machine would look
-/// foreign during a rotation.
+/// If `pull` or `adopt` gave the cluster a random id, only that id counts, because clusters that were set up
+/// by hand often share a token or a CA. Otherwise the same peer CA or the same token counts. The CA alone is
+/// not enough, because every machine would look foreign while the CAs are rotated.
 pub(super) fn has_own_settings(member: &DesiredMember, facts: &Facts) -> bool {
     let has_same = |file: &str| {
         member

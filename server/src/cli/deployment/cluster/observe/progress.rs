@@ -83,7 +83,8 @@ impl Progress {
         self.position = position;
     }
 
-    /// Whether the member's condition has lasted, and it is not on its way to another.
+    /// Whether the run can rely on the member's condition: the condition has lasted for [`SETTLE_TIME`] and
+    /// the member is neither opening its data nor catching up, or the member has stopped making progress.
     pub(super) fn is_settled(&self) -> bool {
         let has_lasted =
             self.work == Work::None && self.now >= self.condition_since.max(self.advanced_at) + SETTLE_TIME;

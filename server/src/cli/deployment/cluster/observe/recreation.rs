@@ -27,7 +27,7 @@ pub(super) enum Recreation {
     Possible,
     /// The member is re-created once its data is set aside.
     Certain,
-    /// The machine is to have the directory's files from now on.
+    /// The machine should have the cluster directory's files from now on.
     Begun,
 }
 
@@ -40,7 +40,8 @@ pub(super) fn member(
     let mut files = wanted.files.clone();
     files.retain(|path, _| !kept_files.contains(path));
     for (name, value) in &wanted.variables {
-        // A rescue must not fail because the unit has the flag of a variable that the commands maintain.
+        // A member rejects a setting that is both a flag and a variable. So a variable that the unit passes
+        // as a flag is left out where that loses nothing, instead of making a recovery fail.
         let is_dispensable = name.starts_with("ETCD_INITIAL_CLUSTER") || facts.setting(name) == Some(value);
         if is_dispensable && is_flag_of_unit(facts, name) {
             let text = with_setting(&String::from_utf8_lossy(&files[MEMBER_SETTINGS]), name, "")?;
@@ -54,7 +55,7 @@ pub(super) fn member(
 /// `all_facts` are those of all machines.
 ///
 /// If Kelson does not issue a cluster's certificates, another tool may renew them on the machines. No log
-/// shows that, and the directory's copies are then as old as the last `pull`.
+/// shows that, and the cluster directory's copies are then as old as the last `pull`.
 pub(super) fn kept_files(wanted: &DesiredMember, facts: &Facts, all_facts: &[&Facts]) -> BTreeSet<String> {
     let name_of = |path: &String| delivered_path(Path::new(path));
     let mut kept_files = BTreeSet::new();
@@ -76,11 +77,11 @@ pub(super) fn kept_files(wanted: &DesiredMember, facts: &Facts, all_facts: &[&Fa
     let bundles = wanted.trust_files.iter().filter_map(|path| wanted.file_at(path));
     let is_managed_by_kelson = bundles.flat_map(Certificate::all_in).any(|ca| ca.is_kelsons_ca())
         || !wanted.log().revocations().is_empty();
-    // A new certificate in the directory may need the directory's bundles.
+    // A new certificate in the cluster directory may need the directory's bundles.
     if is_managed_by_kelson || has_new_certificate {
         return kept_files;
     }
-    // If some machine has the directory's version of a bundle or a list, this machine has missed it.
+    // If some machine has the cluster directory's version of a bundle or a list, this machine has missed it.
     let is_on_no_machine = |file: &String| {
         let digest = wanted.files.get(file).map(|contents| sha256_hex(contents));
         facts.digests.contains_key(file)

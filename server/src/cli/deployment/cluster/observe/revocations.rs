@@ -10,12 +10,12 @@ use crate::cli::deployment::setup::trust_log::Log;
 #[derive(Default)]
 pub(super) struct Revocations {
     pub in_directory: Log,
-    /// These include the revocations that an outdated copy of the directory lacks.
+    /// These include the revocations that an outdated copy of the cluster directory does not have.
     pub on_machines: Log,
 }
 
 impl Revocations {
-    /// Returns a revoked client that the machine with `facts` accepts. `wanted` is its member in the
+    /// Returns a revoked client that the machine with `facts` accepts. `wanted` is its member in the cluster
     /// directory.
     pub(super) fn accepted_client(&self, wanted: &DesiredMember, facts: &Facts) -> Option<String> {
         let mut all = self.in_directory.clone();

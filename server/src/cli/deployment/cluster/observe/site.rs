@@ -1,4 +1,14 @@
-//! [`Site`]: a member's machine during a run.
+//! [`Site`]: everything that a run knows about one member's machine, including its SSH connection.
+//!
+//! A site holds up to three descriptions of its member. Take `kelson cluster replace DIR m3`, in a cluster
+//! directory that also has a new quota which was never deployed:
+//!
+//! * `wanted` is m3 as the cluster directory describes it, with the new quota.
+//! * `member` is what the machine should run now: its installed settings, plus the part of `wanted` that the
+//!   command's [`Scope`] covers. `replace` covers only the member list, so the old quota stays.
+//! * `successor` is what the machine will run once its old data is moved aside and the member is re-created:
+//!   all of `wanted`. The checks before the first step examine it too, so that the command fails before it
+//!   removes m3 if the new member could not start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,16 +37,16 @@ use crate::frontend::status_page::report::Report;
 pub(crate) struct Context<'a> {
     pub api: &'a Api,
     pub binary: &'a Binary,
-    /// The peer URLs that the directory has, or has had.
+    /// The peer URLs that the cluster directory has, or has had.
     pub known_peers: &'a BTreeSet<String>,
-    /// The cluster's directory as a word of a command line.
+    /// The path of the cluster directory, quoted for a shell.
     pub directory: &'a str,
     /// The time since the run began.
     pub now: Duration,
 }
 
-/// Why a machine takes no further part in the run. Its first failure to respond is final, because another run
-/// may have taken its lock since.
+/// Why a machine takes no further part in the run. The run does not reconnect, because the machine's lock
+/// ends with the connection, and another run may have taken the lock since.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Unreachable(pub String);
@@ -49,12 +59,13 @@ impl From<anyhow::Error> for Unreachable {
 
 /// One member's machine.
 pub(crate) struct Site {
-    /// The member as the directory has it.
+    /// The member as the cluster directory has it.
     pub wanted: DesiredMember,
-    /// The member as the machine is to run it, with only the part of `wanted` that `scope` covers.
+    /// The member as the machine should run it, with only the part of `wanted` that `scope` covers.
     pub member: DesiredMember,
     pub intent: Intent,
-    /// What the machine gets. After the first observation, it changes only when the member is re-created.
+    /// The part of the cluster directory that the machine gets. After the first observation, the scope
+    /// changes only when the member is re-created.
     pub scope: Scope,
     /// Whether the member's disk has come from another address.
     pub has_moved: bool,
@@ -65,20 +76,21 @@ pub(crate) struct Site {
     pub facts: Facts,
     /// The report of the member, if it serves although `remote` has failed.
     pub direct_report: Option<View>,
-    /// Whether the member is called although `remote` has failed. That ends with the first call without a
-    /// report, because a machine that is off delays each observation.
+    /// Whether the run still queries the member directly after SSH has failed. It stops after the first query
+    /// without a response, because a machine that is off would delay every observation by a timeout.
     pub probes_without_ssh: bool,
     /// The variables that the machine gets beyond `scope`.
     pub named_variables: Vec<&'static str>,
     /// The files that the machine keeps if its member is re-created.
     pub(super) kept_files: BTreeSet<String>,
     recreation: Recreation,
-    /// The member that the machine is to run once it is re-created, while that has not begun.
+    /// The member that the machine should run once it is re-created, while that has not begun.
     successor: Option<anyhow::Result<DesiredMember>>,
-    /// The facts about the places that `successor` uses, if those are not the places of `member`.
+    /// The facts about the directories, files and ports of `successor`, if those differ from the ones of
+    /// `member`.
     successor_facts: Option<Facts>,
     is_observed: bool,
-    /// Why the machine's settings and the directory's give no valid member.
+    /// Why the machine's settings and the cluster directory's give no valid member.
     invalid_settings: Option<String>,
     health: Health,
     binary: BinaryState,
@@ -87,7 +99,8 @@ pub(crate) struct Site {
     failure_with_change: Option<String>,
     /// Whether the member's last answer came through ssh, and not directly.
     uses_tunnel: bool,
-    /// The SHA-256 of binaries on the machine, by their stamps.
+    /// The SHA-256 digests of binaries on the machine, by each file's device, inode, size and modification
+    /// time.
     digests: BTreeMap<String, String>,
 }
 
@@ -126,7 +139,7 @@ impl Site {
         }
     }
 
-    /// Takes `wanted` as the member that the directory has.
+    /// Replaces the member's description after the cluster directory has changed.
     pub(crate) fn set_wanted(&mut self, wanted: DesiredMember) {
         self.wanted = wanted;
         self.update_target();
@@ -157,7 +170,7 @@ impl Site {
         }
     }
 
-    /// Returns what the machine has got by the end of the run.
+    /// Returns the scope that the machine will have by the end of the run.
     pub(crate) fn final_scope(&self) -> Scope {
         if self.is_recreated() {
             Scope::Everything
@@ -233,12 +246,12 @@ impl Site {
         self.health.report.as_deref()
     }
 
-    /// Returns what the machine is to get.
+    /// Returns what the machine should get.
     pub(crate) fn delivery(&self) -> Delivery {
         self.differences().delivery()
     }
 
-    /// Returns the variables and the files in which the machine will still differ from the directory.
+    /// Returns the variables and the files in which the machine will still differ from the cluster directory.
     pub(crate) fn undelivered_items(&self) -> Vec<String> {
         let mut delivered_items = self.differences().changed_items();
         delivered_items.extend(self.items_after_recreation());
@@ -252,7 +265,8 @@ impl Site {
         self.added_by_recreation(|differences| differences.changed_items())
     }
 
-    /// Whether the machine's file of keys, or the running member, has another first key than the directory.
+    /// Whether the machine's file of keys, or the running member, has another first key than the cluster
+    /// directory.
     pub(crate) fn lags_behind_first_key(&self) -> bool {
         self.differences_from_directory().lags_behind_first_key()
     }
@@ -263,7 +277,7 @@ impl Site {
         self.failure = None;
     }
 
-    /// Notes that the run has started the member with its former files at `now`.
+    /// Notes that the run has started the member with its previous files at `now`.
     pub(crate) fn note_rollback(&mut self, now: Duration) {
         self.failure_with_change = self.failure.take();
         self.note_start(now);
@@ -323,8 +337,8 @@ impl Site {
         Ok(())
     }
 
-    /// Reads the facts, and derives the member that the machine is to run. The places to examine depend on
-    /// that member, so the facts are read once more if those have changed.
+    /// Reads the machine's facts, and derives the member that the machine should run. The directories, files
+    /// and ports to examine depend on that member, so the facts are read a second time if those have changed.
     fn read_facts(&mut self, directory: &str) -> anyhow::Result<()> {
         let places = |member: &DesiredMember| {
             let listeners = [&member.peer_listeners[..], &member.client_listeners].concat();
@@ -373,14 +387,14 @@ impl Site {
         let has_wanted_url = installed_urls
             .iter()
             .any(|url| self.wanted.peer_urls.contains(&url.to_string()));
-        // `add` also takes back a member whose removal was interrupted, and starts it on its data.
+        // `add` also adds back a member whose removal was interrupted, and starts it on its existing data.
         let is_added_back =
             self.intent == Intent::Join && !self.facts.is_running && self.facts.data != Data::None;
         self.scope = match self.scope {
             _ if !self.was_installed => Scope::Everything,
             // A repeated `add` or `replace` may find its work done.
             Scope::Everything if is_named && has_wanted_url && !is_added_back => Scope::Members,
-            // An interrupted `recover` has given the member its new address only in the directory.
+            // An interrupted `recover` has given the member its new address only in the cluster directory.
             Scope::Members
                 if self.intent == Intent::Join && !has_wanted_url && !installed_urls.is_empty() =>
             {
@@ -394,8 +408,8 @@ impl Site {
         }
     }
 
-    /// Gives the machine the scope of a re-created member, as soon as no step needs its own settings any
-    /// more.
+    /// Widens the scope to the whole cluster directory for a re-created member, as soon as no step needs the
+    /// machine's old settings to find its old data.
     fn advance_recreation(&mut self) {
         let facts = &self.facts;
         // If a machine's settings are invalid, its data may be at a place that was not examined.
@@ -429,7 +443,7 @@ impl Site {
         (&successor.data_dir, &successor.wal_dir) != (&self.member.data_dir, &self.member.wal_dir)
     }
 
-    /// Whether only the directory's files let the member start, as after the expiry of the machine's
+    /// Whether only the cluster directory's files let the member start, as after the expiry of the machine's
     /// certificates. Such a member gets those files at once, because it cannot be a survivor with its own.
     fn needs_directory_to_start(&self, directory: &str) -> bool {
         self.intent == Intent::Join
@@ -536,7 +550,8 @@ impl Site {
 
     /// Returns why the machine cannot get what the run has for it.
     fn obstacle(&self, directory: &str) -> Option<String> {
-        // A command that delivers no settings is stopped by the machine's only if it would start that member.
+        // Invalid settings block the run here only if the command deploys the settings. For any other command
+        // they matter only if it starts the member, which `own_start_obstacle` checks.
         let invalid_delivery = self
             .invalid_settings
             .clone()
@@ -553,12 +568,13 @@ impl Site {
             .or_else(own)
     }
 
-    /// Returns the refusal of a file that the machine is to get, and that contradicts the directory's log.
+    /// Returns the refusal of a file that the machine should get, and that contradicts the cluster
+    /// directory's log.
     pub(crate) fn contradiction(&self, directory: &str) -> Option<String> {
         let scope = self.final_scope();
         let contradiction = self.wanted.contradictions.iter().find(|contradiction| {
-            // `rotate-ca` is the way out if the keys of the CAs are lost, and it replaces each of these
-            // files.
+            // `rotate-ca` must not be blocked: it is the only remedy if the keys of the CAs are lost, and it
+            // replaces each of these files anyway.
             let is_last_resort = scope == Scope::Certificates && contradiction.repair == Repair::None;
             scope.has_file(&self.wanted, contradiction.file) && !is_last_resort
         })?;
@@ -584,7 +600,8 @@ impl Site {
             .unwrap_or_else(Some)
     }
 
-    /// Returns the machine's state. `revocations` are those that the directory or any machine records.
+    /// Returns the machine's state. `revocations` are those that the cluster directory or any machine
+    /// records.
     pub(super) fn host(&self, context: &Context<'_>, revocations: &Revocations) -> HostState {
         let facts = &self.facts;
         let differences = self.differences();

@@ -5,8 +5,8 @@ use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 
-/// Returns why `member` could not start on its machine, with the remedy. `directory` is the cluster's
-/// directory as a word of a command line.
+/// Returns why `member` could not start on its machine, with the remedy. `directory` is the path of the
+/// cluster directory, quoted for a shell.
 pub(super) fn obstacle(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     ignored_settings(facts)
         .or_else(|| missing_files(member, facts, directory))

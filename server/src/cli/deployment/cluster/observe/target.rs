@@ -1,5 +1,9 @@
-//! Returns the member that a machine is to run after a command: its own, with the part of the directory that
-//! the command's [`Scope`] covers. No I/O.
+//! Computes the settings and files that a machine should have after a command. No I/O.
+//!
+//! A command changes only what it names. So the result starts from the machine's installed settings, and
+//! takes from the cluster directory only what the command's [`Scope`] covers. For example,
+//! `kelson cluster add` updates `ETCD_INITIAL_CLUSTER` on the existing members, but does not deploy a quota
+//! that someone has edited in the directory. An unrelated mistake therefore cannot break a repair.
 
 use std::path::Path;
 
@@ -19,7 +23,7 @@ use crate::cli::deployment::setup::trust_log::{self, Change};
 pub(crate) const FORCE: &str = "ETCD_FORCE_NEW_CLUSTER";
 
 /// Returns the member for a machine that has the settings of `wanted` from an earlier run. Its files are
-/// those that the machine is to get or has already. `named_variables` are delivered beyond `scope`.
+/// those that the machine should get or has already. `named_variables` are delivered beyond `scope`.
 pub(super) fn of(
     wanted: &DesiredMember,
     facts: &Facts,
@@ -54,14 +58,15 @@ pub(super) fn of(
     let context = "the settings on its host are invalid. 'kelson cluster apply' replaces them with the settings in the \
          cluster directory";
     let member = wanted.with_files(&files, &facts.unit).context(context)?;
-    // A file that the machine has lost is no setting that could be kept. That includes a file without which
-    // the member would still start, such as the credentials of its bucket.
+    // Whatever the scope is, restore each file that the settings name and the machine has lost. That includes
+    // a file without which the member would still start, such as the credentials of its bucket.
     let needed_paths = member
         .needed_files
         .iter()
         .chain(member.variables.values())
         .filter_map(|path| delivered_path(Path::new(path)));
-    // A copy that has missed the file's replacement has only the former credentials.
+    // Skip a file that was replaced from another copy of the cluster directory, because this copy has only
+    // the old credentials.
     let missed = wanted.log().missed(&facts.trust_log);
     let lost_files: Files = needed_paths
         .filter(|file| !missed.changes().any(|change| change == Change::Replaced { file }))
@@ -81,8 +86,8 @@ pub(super) fn of(
     wanted.with_files(&files, &facts.unit).context(context)
 }
 
-/// Whether the machine gets the directory's revocation list, whatever the scope is. Otherwise a command could
-/// start a member that was down during a revocation, and let the revoked client back in.
+/// Whether the machine gets the cluster directory's revocation list, whatever the scope is. Otherwise a
+/// command could start a member that was down during a revocation, and let the revoked client back in.
 fn gets_revocations(wanted: &DesiredMember, facts: &Facts) -> bool {
     let (variable, path) = revocation::SETTING;
     let mut contradictions = wanted.contradictions.iter();
@@ -121,7 +126,8 @@ fn settings(
     for name in changed_names(&installed, &wanted.variables) {
         let is_delivered =
             scope.has_variable(name) || named_variables.contains(&name.as_str()) || is_safeguard(name);
-        // A rescue must not fail because the unit has the flag of a variable that the commands maintain.
+        // A member rejects a setting that is both a flag and a variable. So a variable that the unit passes
+        // as a flag is left out, instead of making a recovery fail.
         if is_delivered && (scope == Scope::Address || !is_flag_of_unit(facts, name)) {
             text = with_setting(&text, name, wanted.variables.get(name).map_or("", String::as_str))?;
         }

@@ -1,7 +1,9 @@
-//! Finds the change that a delivery from an outdated copy of the directory would undo. No I/O.
+//! Finds a change that deploying from an outdated copy of the cluster directory would undo. No I/O.
 //!
-//! A line of a machine's log that the directory lacks only shows that the directory is outdated. It stops a
-//! command only if that command would take the change back.
+//! Each command appends its change to `trust.log`, which is deployed with the other files. Suppose that one
+//! operator revokes a client, and a colleague has an older copy of the directory. The machines' logs then
+//! have a line that the colleague's copy does not. The colleague's `apply` would restore the old revocation
+//! list, so it is refused. The colleague's `restart` keeps the machines' list, so it may run.
 
 use super::differences::may_show;
 use crate::base::escape::shell_word;
@@ -15,11 +17,11 @@ use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::trust_log::Change;
 use crate::cli::deployment::setup::{data_keys, revocation};
 
-/// One machine with the settings of its member, and the directory's side of the comparison.
+/// One machine with the settings of its member, and the cluster directory's side of the comparison.
 pub(super) struct Comparison<'a> {
     pub wanted: &'a DesiredMember,
     pub facts: &'a Facts,
-    /// The directory's members, without those that were removed.
+    /// The cluster directory's members, without those that were removed.
     pub members: &'a [&'a DesiredMember],
     /// The reports of the members that serve.
     pub serving_views: &'a [&'a View],
@@ -47,8 +49,8 @@ impl Comparison<'_> {
         ))
     }
 
-    /// Returns a `--set` flag with the directory's value for each logged setting that a delivery of `scope`
-    /// would undo. A value that may be a secret is replaced by the word `VALUE`.
+    /// Returns a `--set` flag with the cluster directory's value for each logged setting that a delivery of
+    /// `scope` would undo. A value that may be a secret is replaced by the word `VALUE`.
     pub(super) fn reverting_flags(&self, scope: Scope) -> Vec<String> {
         let missed = self.wanted.log().missed(&self.facts.trust_log);
         let flag = |change| match change {
@@ -118,8 +120,8 @@ impl Comparison<'_> {
         })
     }
 
-    /// Returns a client whose revocation the machine is to get, although it has a certificate that the
-    /// directory does not know.
+    /// Returns a client whose revocation the machine should get, although it has a certificate that the
+    /// cluster directory does not know.
     fn incompletely_revoked_client(&self, scope: Scope) -> Option<String> {
         if !scope.has_file(self.wanted, revocation::FILE) {
             return None;
@@ -139,7 +141,8 @@ impl Comparison<'_> {
         })
     }
 
-    /// Whether `pull` has derived the directory's files, and the machine has its own.
+    /// Whether the member's files in the cluster directory were never read from its machine. `pull` derives
+    /// them from another member's while a machine is unreachable, and they must not overwrite the real ones.
     pub(super) fn replaces_unread_files(&self) -> bool {
         let undelivered = self.wanted.log().without(&self.facts.trust_log);
         undelivered.changes().any(|change| change == Change::Derived)

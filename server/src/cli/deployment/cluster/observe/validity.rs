@@ -1,6 +1,7 @@
-//! Compares the dates of certificates with the clock of the machine that is to use them. No I/O.
+//! Compares the dates of certificates with the clock of the machine that will use them. No I/O.
 //!
-//! The workstation's own clock cannot judge a certificate, because the same clock has dated it.
+//! The workstation's clock cannot be used for this check. It set the certificate's dates, so a certificate
+//! looks valid on the workstation even if that clock is wrong.
 
 use time::{Duration, OffsetDateTime};
 
@@ -14,7 +15,7 @@ use crate::cli::deployment::setup::trust_log::Change;
 const NOTABLE_SKEW: Duration = Duration::HOUR;
 
 /// Returns why the machine must not get the certificates of `member` in place of those that work. The member
-/// would load them within seconds. `directory` is the cluster directory as a word of a command line.
+/// would load them within seconds. `directory` is the path of the cluster directory, quoted for a shell.
 pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     let now = facts.now();
     let of_own_certificate = |path: &String| {
@@ -30,7 +31,8 @@ pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, direct
                 directory,
             ))
         } else if delivered.expiry() <= now {
-            // No log shows a renewal by release 0.8.0 or by another CA.
+            // The machine's certificate was renewed by release 0.8.0 or by another CA, which `trust.log` does
+            // not record.
             Some(format!(
                 "its host has a valid {path}, but the copy in the cluster directory has expired. {}Run \
                  'kelson cluster pull {directory}', and then run this command again",
@@ -69,7 +71,7 @@ pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, direct
         .or_else(|| member.trust_files.iter().find_map(of_bundle))
 }
 
-/// Whether `delivered` would replace a newer certificate whose renewal is in the directory's own log.
+/// Whether `delivered` would replace a newer certificate whose renewal is in the cluster directory's own log.
 fn undoes_logged_renewal(member: &DesiredMember, delivered: &Certificate, installed: &Certificate) -> bool {
     let installed_expiry = installed.expiry().unix_timestamp();
     let is_its_renewal =
@@ -79,7 +81,7 @@ fn undoes_logged_renewal(member: &DesiredMember, delivered: &Certificate, instal
         && member.log().changes().any(is_its_renewal)
 }
 
-/// Returns why `member` could not start with the certificates that its machine is to have.
+/// Returns why `member` could not start with the certificates that its machine should have.
 pub(super) fn obstacle_to_start(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     member.key_pairs.iter().find_map(|(path, _)| {
         let delivered_certificate = member.file_at(path).and_then(Certificate::first_in);

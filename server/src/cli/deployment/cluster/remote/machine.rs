@@ -176,7 +176,7 @@ impl Remote {
             .collect())
     }
 
-    /// Returns the name of etcd's unit, if a move has blocked one.
+    /// Returns the name of etcd's unit, if a migration has blocked one.
     pub(crate) fn blocked_unit(&mut self) -> anyhow::Result<Option<String>> {
         Ok(self.read_at(DEFAULT_DATA_DIR, "print_blocked_units")?.pop())
     }

@@ -17,7 +17,7 @@ use crate::import::leave::QUOTA_BYTES_DEFAULT;
 const SPARE_BYTES: u64 = 128 << 20;
 
 impl Host {
-    /// Checks the move to Kelson, while etcd serves.
+    /// Checks the migration to Kelson, while etcd serves.
     pub(crate) fn check_migration(&self) -> anyhow::Result<Survey> {
         let etcd = self.etcd()?;
         let account = Account::of_process(etcd).context("etcd has exited")?;
@@ -68,7 +68,7 @@ impl Host {
         }
     }
 
-    /// Checks the way back, while Kelson serves. A static pod would get etcd's `image`.
+    /// Checks the rollback, while Kelson serves. A static pod would get etcd's `image`.
     pub(crate) fn check_leave(&self, image: Option<&str>) -> Survey {
         let mut survey = self.survey();
         let findings = &mut survey.findings;

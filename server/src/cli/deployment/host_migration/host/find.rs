@@ -20,7 +20,7 @@ use crate::cli::deployment::host_migration::unit_settings::UnitSettings;
 use crate::cli::deployment::setup::settings::DEFAULT_DATA_DIR;
 use crate::import::leave;
 
-/// Returns etcd's unit: the one that the operator or an earlier move has named, or else that of the only
+/// Returns etcd's unit: the one that the operator or an earlier migration has named, or else that of the only
 /// etcd that runs.
 fn find_unit(options: &Options) -> anyhow::Result<Unit> {
     let named = options.unit.as_deref().map(Unit::new).or_else(Unit::blocked_etcd);
@@ -54,8 +54,8 @@ fn on_mount_of(directory: PathBuf, kelson_dir: &Path) -> PathBuf {
         .unwrap_or(directory)
 }
 
-/// Returns etcd's data directory and the member's settings, on a machine that no move has left a record on,
-/// and where etcd does not run. The flags say which unit is in charge.
+/// Returns etcd's data directory and the member's settings, on a machine that no migration has left a record
+/// on, and where etcd does not run. The flags say which unit is in charge.
 fn without_record(
     unit: &Unit,
     is_kelson_in_charge: bool,

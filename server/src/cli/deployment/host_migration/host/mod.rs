@@ -219,7 +219,7 @@ impl Host {
         }
     }
 
-    /// Returns the member under systemd as it will be after the move, and the form of that move.
+    /// Returns the member under systemd as it will be after the migration, and the form of that migration.
     fn moving(&self, service: &Service) -> (Service, Form) {
         let form = service.form_of_adoption(self.options.is_in_place);
         (service.clone().moving(form), form)

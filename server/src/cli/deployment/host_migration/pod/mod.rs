@@ -45,9 +45,9 @@ const PARKED_MANIFEST: &str = "/etc/kelson/etcd.parked.yaml";
 const ORIGINAL_MANIFEST: &str = "/etc/kelson/etcd.original.yaml";
 /// Holds the name of etcd's image. `machine.sh` recognizes a static pod by this file.
 const ETCD_IMAGE_FILE: &str = "/etc/kelson/etcd-image";
-/// Holds the name of the image that the way back is to use, until Kelson starts again.
+/// Holds the name of the image that the rollback is to use, until Kelson starts again.
 const NEXT_IMAGE_FILE: &str = "/etc/kelson/etcd-image.next";
-/// Kelson's manifest from before the way back, with the flags that etcd would refuse.
+/// Kelson's manifest from before the rollback, with the flags that etcd would refuse.
 const KELSONS_MANIFEST: &str = "/etc/kelson/etcd.kelson.yaml";
 /// Holds the name of Kelson's image.
 const KELSON_IMAGE_FILE: &str = "/etc/kelson/kelson-image";
@@ -181,7 +181,7 @@ impl Pod {
         system::write_file(KELSON_IMAGE_FILE, 0o644, format!("{image}\n"))
     }
 
-    /// Pulls etcd's `image` for the way back, since the kubelet deletes unused images.
+    /// Pulls etcd's `image` for the rollback, since the kubelet deletes unused images.
     pub(super) fn prepare_leave(&self, image: &str) -> anyhow::Result<()> {
         if self.has_kelsons_image() && image == self.image() {
             bail!("--image names Kelson's image, but must name etcd's");
@@ -284,9 +284,10 @@ impl Pod {
 
     /// Removes the stopped sandboxes of both parked pods.
     ///
-    /// An unchanged manifest gives the same pod again. If the kubelet still finds that pod's exited container,
-    /// it counts the next start as a restart after a crash, and delays it by 10 s. The delay doubles with each
-    /// further switch, up to 5 minutes. Errors are ignored, because that delay is their only consequence.
+    /// An unchanged manifest gives the same pod again. If the kubelet still finds that pod's exited
+    /// container, it counts the next start as a restart after a crash, and delays it by 10 s. The delay
+    /// doubles with each further switch, up to 5 minutes. Errors are ignored, because that delay is their
+    /// only consequence.
     fn remove_stopped_pods(&self) {
         let Ok(sandboxes) = Sandboxes::stopped() else {
             return;

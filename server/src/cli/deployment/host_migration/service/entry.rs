@@ -1,4 +1,4 @@
-//! Checks a move to Kelson while etcd serves, and works out its [`Setup`].
+//! Checks a migration to Kelson while etcd serves, and works out its [`Setup`].
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -35,7 +35,7 @@ const HIDDEN: [(&str, &str); 5] = [
 const GRANT_ACCESS: &str = "Grant the access through a group or an ACL, so that etcd keeps its own access.";
 
 impl Service {
-    /// Returns the form of a move by `kelson cluster adopt`.
+    /// Returns the form of a migration by `kelson cluster adopt`.
     pub(crate) fn form_of_adoption(&self, is_in_place: bool) -> Form {
         let is_purged_with_package =
             is_within(&self.etcd_dir, Path::new(DEBIAN_DATA)) && Path::new(DEBIAN_PURGE_SCRIPT).exists();
@@ -257,8 +257,8 @@ impl Service {
         for path in setup.used_files.written().chain(&self.wal_dir) {
             self.check_visible(path, findings);
         }
-        // The move gives these directories to the user kelson, with all that is in them. That root owns a
-        // file says nothing about the program that uses it.
+        // The migration gives these directories to the user kelson, with all that is in them. That root owns
+        // a file says nothing about the program that uses it.
         let own_uids: Vec<_> = etcd
             .uid()
             .into_iter()

@@ -1,4 +1,4 @@
-//! Checks the way back to etcd, while Kelson serves.
+//! Checks the rollback to etcd, while Kelson serves.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -55,7 +55,7 @@ impl Service {
         );
     }
 
-    /// Checks that etcd has its program, and the files that it used before the move.
+    /// Checks that etcd has its program, and the files that it used before the migration.
     pub(crate) fn check_paths_for_etcd(&self, findings: &mut Findings) {
         if let Some((program, _)) = self.etcd.command_line()
             && program.starts_with('/')
@@ -101,7 +101,7 @@ impl Service {
     }
 
     /// Checks that etcd's unit, as it is now, would run this member. A playbook may have changed the unit
-    /// since the move, and a machine that has joined later may never have run etcd.
+    /// since the migration, and a machine that has joined later may never have run etcd.
     pub(crate) fn check_unit_of_etcd(&self, findings: &mut Findings) {
         let name = &self.etcd.name;
         if !self.etcd.is_loaded() {
@@ -223,7 +223,7 @@ impl Service {
                     && !UNCOMPARED.iter().any(|start| name.starts_with(start))
                     && !is_copy(name)
             };
-            // The move gives Kelson a name, also where etcd has the default one.
+            // The migration gives Kelson a name, also where etcd has the default one.
             let names = env_file::changed_names(&etcd_settings, &kelson_settings)
                 .filter(is_compared)
                 .filter(|name| *name != "ETCD_NAME");

@@ -1,7 +1,7 @@
 //! [`Service`]: a member under systemd, which has a unit for etcd and one for Kelson.
 //!
-//! `entry.rs` checks a move to Kelson, `setup.rs` installs what that needs, and `exit.rs` checks the way
-//! back. `files.rs` finds the files that a server uses apart from its data, and `inheritance.rs` gives
+//! `entry.rs` checks a migration to Kelson, `setup.rs` installs what that needs, and `exit.rs` checks the
+//! rollback. `files.rs` finds the files that a server uses apart from its data, and `inheritance.rs` gives
 //! Kelson's unit the user and the limits of etcd's.
 
 mod entry;
@@ -30,13 +30,13 @@ use crate::cli::deployment::drop_ins::INHERITED as DROP_IN;
 use crate::cli::deployment::setup::env_file::quote;
 use crate::cli::deployment::setup::settings::DEFAULT_DATA_DIR;
 
-/// Holds the path by which etcd has opened its data, so that the way back can refuse a directory in which
+/// Holds the path by which etcd has opened its data, so that the rollback can refuse a directory in which
 /// etcd would not look.
 pub(super) const ORIGIN_FILE: &str = "/etc/kelson/etcd-data-dir";
 /// Holds the name of etcd's unit. `machine.sh` blocks that unit on a machine that joins later.
 pub(super) const UNIT_FILE: &str = "/etc/kelson/etcd-unit";
-/// Lists the files that etcd opens apart from its data, as lines of `r PATH` and `w PATH`, so that the way
-/// back can check them.
+/// Lists the files that etcd opens apart from its data, as lines of `r PATH` and `w PATH`, so that the
+/// rollback can check them.
 const FILES_FILE: &str = "/etc/kelson/etcd-files";
 
 /// The two units of a member, and its directories.
@@ -66,7 +66,7 @@ impl Service {
         }
     }
 
-    /// Returns the member as it is after a move in `form`.
+    /// Returns the member as it is after a migration in `form`.
     pub(super) fn moving(mut self, form: Form) -> Self {
         self.kelson_dir = match form {
             Form::InPlace => self.etcd_dir.clone(),
@@ -86,7 +86,7 @@ impl Service {
         }
     }
 
-    /// Whether a move has saved etcd's settings for Kelson.
+    /// Whether a migration has saved etcd's settings for Kelson.
     pub(super) fn is_configured(&self) -> bool {
         self.kelson.drop_in(DROP_IN).exists()
     }
@@ -192,7 +192,7 @@ impl Service {
                 self.wal_dir.iter().chain([&self.etcd_dir]).chain(parent),
             )?;
         }
-        // The way back may have created the data directory.
+        // The rollback may have created the data directory.
         match account.may("-w", &self.etcd_dir) {
             true => Ok(()),
             false => chown(&[&owner], [&self.etcd_dir]),
@@ -231,8 +231,8 @@ impl Service {
     fn check_dependents(&self, unit: &Unit, findings: &mut Findings) {
         let is_kelson = unit.name == KELSON;
         for relation in ["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf", "WantedBy"] {
-            // A stopped unit can still start beside a blocked etcd, unless it needs that to be active. But
-            // no unit may pull Kelson in after the way back.
+            // A stopped unit can still start beside a blocked etcd, unless it needs that to be active. But no
+            // unit may pull Kelson in after the rollback.
             let is_affected = |name: &&str| match relation {
                 "WantedBy" => is_kelson && !name.ends_with(".target"),
                 "RequiredBy" if is_kelson => true,
@@ -290,7 +290,7 @@ impl Service {
         }
     }
 
-    /// Checks that etcd would look for its data in [`Self::etcd_dir`], by the record of the move.
+    /// Checks that etcd would look for its data in [`Self::etcd_dir`], by the record of the migration.
     pub(super) fn check_origin(&self, findings: &mut Findings) {
         let Some(origin) = system::read_line(ORIGIN_FILE) else {
             return findings.problem(format!("{ORIGIN_FILE} is missing. Look up the data directory in etcd's settings, and write its path into that file."));

@@ -44,7 +44,7 @@ pub(crate) enum Form {
     Verbatim,
 }
 
-/// What a move writes.
+/// What a migration writes.
 pub(crate) struct Setup {
     pub form: Form,
     /// Kelson's settings.
@@ -113,7 +113,7 @@ fn installs_binary() -> bool {
 }
 
 impl Service {
-    /// Checks that [`Self::install`] and [`Self::configure`] can write their files for a move in `form`.
+    /// Checks that [`Self::install`] and [`Self::configure`] can write their files for a migration in `form`.
     pub(crate) fn check_installation(&self, form: Form, findings: &mut Findings) {
         let mut directories = vec![CONFIG_DIRECTORY, UNITS];
         directories.extend((form != Form::InPlace).then_some(DEFAULT_DATA_DIR));
@@ -155,7 +155,7 @@ impl Service {
         Ok(())
     }
 
-    /// Writes Kelson's settings and drop-in, and what the way back must know of etcd.
+    /// Writes Kelson's settings and drop-in, and what the rollback must know of etcd.
     pub(crate) fn configure(&self, setup: &Setup) -> anyhow::Result<()> {
         let settings = setup.environment_file();
         if fs::read(ENVIRONMENT_FILE).is_ok_and(|former| former != settings.as_bytes()) {
@@ -205,7 +205,7 @@ impl Service {
         unit::reload()
     }
 
-    /// Returns the contents of [`ETCD_USER_FILE`] for a move in `form`.
+    /// Returns the contents of [`ETCD_USER_FILE`] for a migration in `form`.
     pub(crate) fn user_drop_in(&self, form: Form) -> String {
         match form {
             Form::InPlace => {

@@ -72,8 +72,8 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     begin(&inputs, fleet, machines_mark, image)
 }
 
-/// Continues an interrupted move or way back. Returns the machines if that has led back to etcd, so that the
-/// move can begin again.
+/// Continues an interrupted migration or rollback. Returns the machines if that has led back to etcd, so that
+/// the migration can begin again.
 fn resume(
     inputs: &MigrationInputs,
     mut fleet: Fleet,
@@ -215,7 +215,7 @@ fn has_shadows(fleet: &Fleet, report: &mut Report) -> bool {
     bytes > SHADOW_THRESHOLD_BYTES && has_space
 }
 
-/// Plans the directory that `kelson cluster pull` would write after the move.
+/// Plans the directory that `kelson cluster pull` would write after the migration.
 fn plan_directory(
     directory: &mut Directory,
     inputs: &MigrationInputs,
@@ -362,7 +362,7 @@ fn describe(
     lines
 }
 
-/// Says how the move has ended, and what comes next.
+/// Says how the migration has ended, and what comes next.
 fn finish(
     inputs: &MigrationInputs,
     migration: &Migration,

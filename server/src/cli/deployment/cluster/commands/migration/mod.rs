@@ -337,8 +337,8 @@ fn command_line(arguments: &Arguments, goal: Server) -> String {
     words.join(" ")
 }
 
-/// Reads root's credentials. A move to Kelson takes etcd's from the `ETCDCTL_*` variables. Otherwise, as in
-/// the other commands, only a flag takes the place of the directory's files, which `known` names.
+/// Reads root's credentials. A migration to Kelson takes etcd's from the `ETCDCTL_*` variables. Otherwise, as
+/// in the other commands, only a flag takes the place of the directory's files, which `known` names.
 fn read_login(
     arguments: &Arguments,
     directory: &Directory,

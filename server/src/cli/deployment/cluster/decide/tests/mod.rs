@@ -3,6 +3,7 @@
 
 mod arbitrary;
 mod colleagues;
+mod example;
 mod model;
 mod operator;
 

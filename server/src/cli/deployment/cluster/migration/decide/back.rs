@@ -1,4 +1,4 @@
-//! The rules of the way back to etcd, which also undo a failed move.
+//! The rules of the rollback to etcd, which also undo a failed migration.
 //!
 //! etcd starts only on a majority of stopped voters whose data has one cluster id. Such a majority has every
 //! acknowledged write: one of its members has logged the write, and none converts data that is older than its
@@ -82,7 +82,8 @@ fn cluster_of_majority(world: &World) -> Option<u64> {
 
 /// Returns the halted machines that have a log of Kelson which `kelson leave` accepts.
 fn convertible(world: &World, memory: &Memory) -> Vec<usize> {
-    // Data with the adopted id is what Kelson has started from. Any log beside it is that of an earlier move.
+    // Data with the adopted id is what Kelson has started from. Any log beside it is that of an earlier
+    // migration.
     let with_original_data = holders(world, world.adopted_cluster());
     let mut machines = world.matching(is_halted);
     machines.retain(|machine| {

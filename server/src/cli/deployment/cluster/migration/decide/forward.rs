@@ -1,9 +1,9 @@
-//! The rules of the move to Kelson.
+//! The rules of the migration to Kelson.
 
 use super::{Memory, Next, Step, World};
 use crate::cli::deployment::host_migration::protocol::{Server, State};
 
-/// The steps of a move that begins while etcd is in charge everywhere. Only the last one stops etcd.
+/// The steps of a migration that begins while etcd is in charge everywhere. Only the last one stops etcd.
 const BEGINNING: [Step; 5] = [
     Step::Backup,
     Step::Prepare,
@@ -44,7 +44,7 @@ pub(super) fn next(world: &World, memory: &Memory) -> Next {
         .filter(|machine| !memory.wrong_hashes.contains(machine))
         .collect();
     let others = world.other_than(&correct);
-    // A member that serves has a quorum, also if the other machines cannot be asked.
+    // A member that serves has a quorum, also if the other machines are unreachable.
     let has_succeeded = !serving.is_empty() && (correct == serving || world.is_majority(&correct));
     if has_succeeded {
         return Next::Done(others);

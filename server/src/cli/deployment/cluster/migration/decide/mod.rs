@@ -1,7 +1,7 @@
 //! [`decide`]: chooses the next step of a migration from what was just observed. No I/O.
 //!
-//! `forward.rs` has the rules of the move to Kelson, and `back.rs` those of the way back. `tests/` runs them
-//! against a model of machines.
+//! `forward.rs` has the rules of the migration to Kelson, and `back.rs` those of the rollback. `tests/` runs
+//! them against a model of machines.
 
 mod back;
 mod forward;
@@ -17,7 +17,7 @@ use crate::cli::deployment::host_migration::protocol::{Log, Server, State};
 pub(crate) struct Machine {
     pub name: String,
     pub is_voter: bool,
-    /// The error says why the machine cannot be asked.
+    /// The error says why the machine is unavailable.
     pub state: Result<State, String>,
     /// Whether the server in charge has exited since it was started.
     pub has_exited: bool,
@@ -70,7 +70,7 @@ pub(crate) enum Next {
     Wait(Vec<usize>),
     /// Go to the other server, for this reason.
     Turn(String),
-    /// Give up the way back for this reason, and start the halted members of Kelson again.
+    /// Give up the rollback for this reason, and start the halted members of Kelson again.
     Stay(String),
     /// The server of [`Memory::goal`] serves with a quorum, but not on these machines.
     Done(Vec<usize>),
@@ -103,7 +103,7 @@ pub(crate) struct Memory {
     pub has_turned: bool,
     /// Whether the run has found no trace of an earlier one.
     was_ready_at_start: bool,
-    /// Why the run has given up the way back.
+    /// Why the run has given up the rollback.
     pub staying: Option<String>,
     /// Each step is tried at most once on a machine, so that every run ends.
     attempts: BTreeSet<(Step, usize)>,
@@ -320,7 +320,8 @@ impl World {
             .is_empty()
     }
 
-    /// Whether a move can begin. If a run `is_unfinished`, it may have ended just before it started etcd.
+    /// Whether a migration can begin. If a run `is_unfinished`, it may have ended just before it started
+    /// etcd.
     pub(crate) fn is_ready_to_migrate(&self, is_unfinished: bool) -> bool {
         self.is_etcd_in_charge()
             && (!is_unfinished || self.matching(|state| !state.runs(Server::Etcd)).is_empty())
