@@ -281,7 +281,7 @@ def test_interrupted_commands_are_continued(lab):
     layout = Kubespray(lab, election_timeout=1000, heartbeat_interval=100)
     with layout.application():
         # After the switch, `adopt` prints that it waits only if a member is not healthy yet.
-        for step in ("==> Install", "==> Check", "==> Stop etcd", r"Waiting for\|==> Compare"):
+        for step in ("==> Install", "==> Repeat", "==> Stop etcd", r"Waiting for\|==> Compare"):
             layout.interrupt(layout.adopt, step)
             layout.reboot()
             layout.run(layout.adopt)

@@ -165,7 +165,7 @@ def test_a_broken_image_is_rolled_back_within_the_announced_outage(lab, size):
 @SIZES
 @pytest.mark.parametrize(
     ("step_of_adopt", "step_of_leave"),
-    [("==> Install", "==> Stop"), ("==> Check", "==> Read"), ("==> Stop etcd", "==> Convert"), ("Waiting for", "==> Start etcd"), ("==> Compare", "Waiting for")],
+    [("==> Install", "==> Stop"), ("==> Repeat", "==> Read"), ("==> Stop etcd", "==> Convert"), ("Waiting for", "==> Start etcd"), ("==> Compare", "Waiting for")],
 )
 def test_an_interrupted_command_is_continued(lab, size, step_of_adopt, step_of_leave):
     """The outage is measured from the second run, because the cluster can stay down until then."""
