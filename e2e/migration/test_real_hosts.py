@@ -100,7 +100,8 @@ def test_leave_returns_to_kelson_from_an_empty_or_a_full_etcd(lab, members):
         (f"ETCD_QUOTA_BACKEND_BYTES={QUOTA_BYTES}", "rejects writes ("),
     ]:
         host.write("/etc/etcd/hidden", f"{setting}\n")
-        expect(cause, layout.fails(LEAVE, "the switch to etcd failed").splitlines()[-1])
+        failure = "the switch to etcd failed"
+        expect(cause, layout.fails(LEAVE, failure).partition(failure)[2].splitlines()[0])
         layout.serves("kelson")
     host.write("/etc/etcd/hidden", "")
     layout.run(LEAVE)
