@@ -1,7 +1,8 @@
 //! Follows `docs/tutorial.md` in three terminals, and compares what they show with the page.
 //!
 //! The test departs from the page where a reader would: it stops whichever member is the leader, and repeats
-//! a command until the archive has caught up. It also uses free ports, and the binary that is already built.
+//! a command until the cluster or the archive has caught up. It also uses free ports, and the binary that is
+//! already built.
 
 use kelson_launcher::{Page, eventually};
 
@@ -32,9 +33,25 @@ impl Tutorial {
         assert_eq!(comparable(output), comparable(shown), "{name}:\n{output}");
     }
 
-    /// Checks that `terminal` goes on with the lines of the block `name`.
+    /// Repeats the block `commands` until it prints what the page shows in its block `shown`.
+    async fn repeat_until_shown(&self, terminal: &Terminal, commands: &str, shown: &str) -> String {
+        let expected = comparable(self.outputs.block(shown));
+        let attempt = async || {
+            let output = self.run(terminal, commands).await;
+            println!("{commands}:\n{output}");
+            (comparable(&output) == expected).then_some(output)
+        };
+        eventually(&format!("the output of {shown}"), attempt).await
+    }
+
+    /// Checks that the watch in `terminal` continues with the lines of the block `name`. As the page says, it
+    /// may first warn that it is reconnecting.
     async fn await_shown(&self, terminal: &Terminal, name: &str) {
-        assert_eq!(terminal.read_until(self.outputs.block(name)).await, "");
+        let before = terminal.read_until(self.outputs.block(name)).await;
+        assert!(
+            before.lines().all(|line| line.ends_with("reconnecting")),
+            "{before}"
+        );
     }
 
     /// Types the first line of the block `name` for the member `leader`, and waits for the other lines.
@@ -129,21 +146,17 @@ async fn the_tutorial_shows_what_its_commands_print() {
     tutorial.converse(&cluster, &step(1), leader).await;
     tutorial.assert_shown(&step(1), &tutorial.run(&client, &step(1)).await);
     tutorial.await_shown(&watcher, &step(2)).await;
-    let diagnosis = tutorial.run(&client, &step(2)).await;
+    let diagnosis = tutorial.repeat_until_shown(&client, &step(2), &step(3)).await;
     assert!(
         diagnosis.contains(&format!("{leader} is unreachable")),
         "{diagnosis}"
     );
-    tutorial.assert_shown(&step(3), &diagnosis);
     tutorial.converse(&cluster, &step(2), leader).await;
-    tutorial.assert_shown(&step(4), &tutorial.run(&client, &step(3)).await);
+    tutorial.repeat_until_shown(&client, &step(3), &step(4)).await;
 
     let step = |number| format!("6. Recover deleted keys {number}");
     tutorial.assert_shown(&step(1), &tutorial.run(&client, &step(1)).await);
-    let history = eventually("the deletion in the archive", async || {
-        Some(tutorial.run(&client, &step(2)).await).filter(|history| history.contains("DELETE"))
-    });
-    tutorial.assert_shown(&step(2), &history.await);
+    tutorial.repeat_until_shown(&client, &step(2), &step(2)).await;
     for number in 3..=5 {
         tutorial.assert_shown(&step(number), &tutorial.run(&client, &step(number)).await);
     }
