@@ -21,8 +21,8 @@ impl AmnesiaGuard {
         (self.parts.store.history_id()).filter(|id| !is_restored_between(id.term(), term))
     }
 
-    /// Returns the report of this member's history for a peer. The caller fills in the fields that depend on
-    /// the membership.
+    /// Returns the report of this member's history for a peer. The caller fills in `has_quorum` and
+    /// `lists_receiver`, which depend on the membership.
     pub(crate) fn history_report(&self) -> HistoryReport {
         let id = self.history_id();
         HistoryReport {
@@ -48,8 +48,10 @@ impl AmnesiaGuard {
         let id = match applied {
             // The cluster has no id yet, or has the id of the history that it was restored from.
             _ if report.id == 0 => self.parts.executor.random().max(1),
-            // A cluster that was started with `--force-new-cluster` keeps its id, but no longer counts as
-            // bootstrapped empty.
+            // A cluster that was started with `--force-new-cluster` keeps its id, but `began_empty` must be
+            // cleared. That flag marks a cluster that was bootstrapped without data, and whose members stop
+            // if a peer shows that it has replaced an older cluster by accident (see `verdict.rs`). A forced
+            // cluster is deliberate, and must keep running.
             Some(applied) if applied.began_empty() != report.began_empty => report.id,
             _ => return None,
         };
@@ -60,13 +62,18 @@ impl AmnesiaGuard {
         })
     }
 
-    /// Whether the sender of `report` may have committed other entries than this member at the same log
-    /// positions. `theirs` is `None` for a release that has no history id.
+    /// Whether `peer` may have committed different entries than this member at the same log positions.
+    /// `theirs` is the peer's history report, or `None` if its release has no history id. `report` has the
+    /// peer's incarnations and sightings.
     ///
-    /// Different ids are not enough, because the id also changes in a running cluster: at a downgrade, or
-    /// when one member has lost its records. A member that was down at that time has the old id. It is
-    /// recognized because one side has a sighting of the other, whereas a restored member starts without any
-    /// records.
+    /// Different ids do not prove that, because the id can also change while the log stays the same. A
+    /// downgrade below feature level 4 clears the id, and the next upgrade sets a new one. The loss of one
+    /// member's incarnations file is treated as a restore, and also leads to a new id. A member that was down
+    /// during such a change still has the old id.
+    ///
+    /// So the two members count as having the same history if either has a sighting of the other (see
+    /// [`Self::has_met`]). That is not the case after a real restore, because a restored member discards its
+    /// earlier incarnations and its sightings.
     pub(super) fn differs_from(
         &self,
         peer: u64,
@@ -81,8 +88,8 @@ impl AmnesiaGuard {
         !report.is_some_and(|report| self.has_met(peer, report))
     }
 
-    /// Whether this member or `peer`, the sender of `report`, has a sighting of an incarnation that the other
-    /// still lists.
+    /// Whether this member and `peer`, the sender of `report`, know each other: one of them has a sighting of
+    /// the other, and the sighted incarnation is still in the other's list of its own incarnations.
     fn has_met(&self, peer: u64, report: &peer::IncarnationReport) -> bool {
         let is_among = |seen: &peer::Sighting, incarnations: &[peer::Incarnation]| {
             incarnations
@@ -95,10 +102,15 @@ impl AmnesiaGuard {
             || (self.records.lock().sightings.of(peer)).is_some_and(|seen| is_among(seen, &report.own))
     }
 
-    /// Whether to believe `peer` when it says that this member was removed. A peer of another history may
-    /// have removed the same member id, so it is believed only if it has a quorum. A peer with a quorum must
-    /// be believed, because after `--force-new-cluster` both the old and the new cluster would otherwise
-    /// serve clients.
+    /// Whether to believe `peer` when it says that this member was removed.
+    ///
+    /// The claim is doubtful if the peer may belong to another history, because that history may have removed
+    /// a different member with the same id. That is possible if the history ids differ, or if this member was
+    /// restored and has no id to compare yet.
+    ///
+    /// A doubtful claim is believed only if the peer has a quorum, which means that its cluster can serve
+    /// clients. If that cluster has removed this member with `--force-new-cluster`, ignoring the claim could
+    /// leave both the old and the new cluster serving.
     pub(crate) fn believes_removal(&self, peer: u64, theirs: Option<HistoryReport>) -> bool {
         let is_in_doubt = theirs.is_some() && self.is_restored() || self.differs_from(peer, theirs, None);
         !is_in_doubt || theirs.is_some_and(|theirs| theirs.has_quorum)

@@ -1,10 +1,13 @@
 //! Detection of a copy of a data directory that is started while the original still runs, as on a cloned
 //! virtual machine.
 //!
-//! The copy's report looks like that of a restarted member. If the peers recorded the copy as the member's
-//! newest incarnation (a *sighting*), that record would contradict the original, and stop it permanently. So
-//! before a new incarnation is recorded, the previously sighted one gets a request on its open connection. A
-//! response proves that both are running, and the copy is refused.
+//! To the peers, the copy looks like a restart of the member: it reports a new incarnation (process
+//! lifetime). If they recorded that as the member's newest incarnation (a *sighting*), the original would
+//! appear to run on outdated data, and would stop permanently.
+//!
+//! So before this member records a new incarnation of a peer, it sends a request over its existing connection
+//! to that peer. The code calls this request a *roll call*. If the previously sighted incarnation responds,
+//! two processes are running, and the new one is refused as a copy.
 //!
 //! This only protects availability. If the original does not respond, the copy takes its place like any
 //! restarted member, and the original stops when it returns.
@@ -14,15 +17,17 @@ use kelson_proto::peer;
 
 use super::{AmnesiaGuard, Exchange};
 
-/// Number of copies of one member that are remembered. A copy that is forgotten is found again while the
-/// original responds.
+/// Maximum number of refused copies that are remembered for each peer. If a forgotten copy connects again,
+/// another roll call detects it, provided that the original still responds.
 const COPIES_MAX: usize = 16;
 
 /// Sends a request to the process at the other end of this member's existing connection to a peer.
 pub(crate) trait RollCall: Send + Sync {
-    /// Returns the report with which that process of `peer` responds to a new request, or `None` if it does
-    /// not respond or there is no connection. With `awaits_first_dial`, it first waits for the outcome of the
-    /// first dial. All waits are bounded.
+    /// Requests an incarnation report over the existing connection to `peer`. Returns `None` if there is no
+    /// connection or no response.
+    ///
+    /// If `awaits_first_dial` is set, it first waits until this member's first attempt to connect to `peer`
+    /// has succeeded or failed. All waits have a timeout.
     fn call(&self, peer: u64, awaits_first_dial: bool)
     -> BoxFuture<'static, Option<peer::IncarnationReport>>;
 }
@@ -52,18 +57,20 @@ impl AmnesiaGuard {
         let peer = exchange.peer;
         let is_known_copy = (self.records.lock().copies.get(&peer))
             .is_some_and(|copies| copies.iter().any(|copy| has_run_as(report, *copy)));
-        // A known copy must not take over while the original restarts. It is considered again only when it
-        // responds to this member's request at the peer URL, which shows that an operator has moved the
-        // member.
+        // A known copy is refused without a roll call, because it would otherwise take over while the
+        // original restarts and cannot respond. The exception is a `report` that came in response to this
+        // member's own request. The copy then listens at the member's peer URL, which shows that an operator
+        // has moved the member there.
         if is_known_copy && !exchange.is_response {
             return Err(refusal(peer));
         }
         let (Some(roll_call), Some(running)) = (self.roll_call.get(), report.own.last()) else {
             return Ok(());
         };
-        // If this member is still starting, it has no connection to the original yet, and waits for its first
-        // dial. It does not wait if the peer is starting too, because each would wait for the other. A peer
-        // has finished starting if its report has sightings of third members.
+        // If this member is still starting, it may not be connected to the original yet, so the roll call
+        // waits for the first connection attempt. It does not wait if the peer is starting too, because each
+        // would wait for the other. A member reports its sightings of third members only after its startup
+        // wait (see `report_for`), so such a sighting shows that the peer has finished starting.
         let has_peer_heard = report.sightings.iter().any(|seen| seen.member != self.parts.id);
         let awaits_first_dial = !self.has_heard() && has_peer_heard && !exchange.is_response;
         let Some(response) = roll_call.call(peer, awaits_first_dial).await else {

@@ -108,10 +108,10 @@ use recovery::Shortcut;
 use response::Responder;
 use state_lock::StateLock;
 
-/// Most commands that apply runs before it releases the state lock to readers.
+/// The maximum number of commands that apply runs before it releases the state lock to readers.
 ///
-/// The index lookups of these commands overlap their cache misses, which lowers the CPU time of a put from
-/// 28 µs to 22 µs.
+/// Apply also looks up the keys that these commands put in one batch (`apply/key_hints.rs`). The lookups then
+/// wait for their CPU cache misses at the same time, which lowers the CPU time of a put from 28 µs to 22 µs.
 pub const COMMANDS_PER_LOCK: usize = 32;
 
 /// Options for [`Store::open`].
@@ -314,8 +314,9 @@ impl Store {
         self.replace_indexed(tables, None)
     }
 
-    /// Like [`Store::replace`]. If the snapshot's `index` is given, no row is read, so the caller should
-    /// start [`Checkpointer::check_rows`]. An index that does not match the snapshot's hash is ignored.
+    /// Like [`Store::replace`], but uses the `index` that was received with the snapshot, if there is one,
+    /// instead of reading the rows. Corrupt rows then go unnoticed, so the caller should start
+    /// [`Checkpointer::check_rows`]. An index that does not match the snapshot's hash is ignored.
     pub fn replace_indexed(
         &mut self,
         tables: Tables,
@@ -361,7 +362,8 @@ impl Store {
         Ok(())
     }
 
-    /// Records the changes of all further entries in the [`Feed`], while the cluster has a timeline.
+    /// Starts recording the changes of applied entries in the [`Feed`], from which the continuous archive
+    /// gets them. Changes are recorded only while the cluster is archived, that is, while it has a timeline.
     pub fn enable_feed(&mut self) {
         self.shared.feed.enable();
         self.shared.state.lock().restart_feed(&self.shared.feed);
@@ -382,7 +384,8 @@ impl Store {
         self.shared.state.lock().applied
     }
 
-    /// A lower bound on the last durable log index at the time the opened checkpoint was written.
+    /// The log index up to which this member's Raft log was known to be durable when the opened checkpoint
+    /// was written. The log may have been longer. If it is shorter at startup, it has lost durable entries.
     pub fn log_end(&self) -> u64 {
         self.log_end
     }
@@ -407,7 +410,8 @@ impl Store {
         self.apply_decoded(at, DecodedBatch::of(batch), sink)
     }
 
-    /// Applies an entry like [`Store::apply_batch`], for a caller that has decoded it to choose a thread.
+    /// Like [`Store::apply_batch`], for an entry that is already decoded. The caller decodes an entry first
+    /// to find out whether it can take long ([`DecodedBatch::is_long`]), and should run on another thread.
     pub fn apply_decoded(
         &mut self,
         at: LogPosition,
@@ -461,8 +465,10 @@ impl Store {
             self.shared.copy_switches(&state);
             self.shared.projected_size.applied(&state);
             // Outcomes are delivered only after the state has changed, so a client can read its own write.
-            // A watcher can see a revision in the state before the ring has it. It misses no event, because
-            // it always requests the events from a given revision on.
+            //
+            // Events are also pushed after the unlock, so the store's revision can briefly be ahead of the
+            // event ring. A watcher misses nothing, because it always requests the events from the first
+            // revision that it has not received, and gets these in a later request.
             state.unlock();
             let feed = &self.shared.feed;
             for effect in self.effects.drain(..) {
@@ -510,8 +516,9 @@ impl Store {
         Ok(())
     }
 
-    /// Computes the [`ContentDigest`] at the current revision. It reads only the rows that `earlier`, a
-    /// digest of this store, lacks, unless a compaction has happened since.
+    /// Computes the [`ContentDigest`] at the current revision. `earlier` can be a previous digest of this
+    /// store, in which case only the rows after its revision are read. If a compaction has happened since,
+    /// `earlier` is ignored and all rows are read.
     ///
     /// # Errors
     /// [`Fault::Damaged`] if a row is corrupt, and [`Fault::Io`].
@@ -520,9 +527,11 @@ impl Store {
     }
 
     /// Turns a store that has replayed etcd's log into the initial state of a Kelson cluster, with the
-    /// position and members of `start`. It discards everything that depends on where the replay began, so
-    /// stores with the same data and `content` get the same rolling hash. To write the result, create a new
-    /// [`Checkpointer`].
+    /// position and members of `start`. To write the result, create a new [`Checkpointer`].
+    ///
+    /// Members can begin that replay at different log positions, but must end up with the same rolling hash.
+    /// So this clears the sessions that detect duplicate commands, and replaces the part of the hash that
+    /// covers the applied commands with `content`, which depends only on the data.
     ///
     /// # Panics
     /// If the store has members, or is not at the index of `start`.

@@ -2,6 +2,10 @@
 //!
 //! The *children* of a prefix partition its keys as a directory listing does: a child is either a longer
 //! prefix that ends at the next `/`, or a single key.
+//!
+//! A *byte offset* is a position in the records of all live keys, as if those records were concatenated in
+//! key order. Each child covers one range of offsets, whose length is its size. So sampling at evenly spaced
+//! offsets finds every child that is at least as large as the spacing.
 
 use super::node::Node;
 use super::{IndexRoot, Sum, read};
@@ -10,8 +14,9 @@ use super::{IndexRoot, Sum, read};
 /// there, which bounds the cost of long keys.
 const SEGMENT_BYTES_MAX: usize = 256;
 
-/// The number of children that [`IndexRoot::usage`] lists one by one. It then samples the rest of the prefix
-/// at up to as many evenly spaced byte offsets. Each child costs three descents of the tree.
+/// The number of children that [`IndexRoot::usage`] lists without skipping any. After those it only samples,
+/// advancing by at least 1/`STEPS` of the prefix's bytes each time, which adds at most `STEPS` more children.
+/// Each child costs three descents of the tree.
 const STEPS: u64 = 128;
 
 /// The keys of one prefix, or one key.
@@ -65,9 +70,9 @@ impl IndexRoot {
         (total, children)
     }
 
-    /// Returns the children of `prefix` that have at least `bytes_min`, and some smaller ones. It makes at
-    /// most `steps_max` probes of three descents each, so it can miss a child that has less than that share
-    /// of the prefix.
+    /// Returns the children of `prefix` whose records take at least `bytes_min` bytes, and some smaller ones.
+    /// It samples at most `steps_max` byte offsets, at three descents each. So it can miss a child that has
+    /// less than 1/`steps_max` of the prefix's bytes, even if that child reaches `bytes_min`.
     pub(crate) fn large_children(&self, prefix: &[u8], bytes_min: u64, steps_max: u64) -> Vec<Usage> {
         let (total, bytes) = self.measure(prefix, true);
         let stride = bytes_min.max(total.bytes.div_ceil(steps_max.max(1)));
@@ -87,8 +92,7 @@ impl IndexRoot {
         self.bytes(prefix, prefix_end(prefix).as_deref())
     }
 
-    /// Returns the usage of a prefix or key, and where its records lie if all live ones are laid out in key
-    /// order.
+    /// Returns the usage of a prefix or key, and the range of byte offsets that its records cover.
     fn measure(&self, name: &[u8], is_prefix: bool) -> (Usage, std::ops::Range<u64>) {
         let end = if is_prefix {
             prefix_end(name)

@@ -1,4 +1,5 @@
-//! Read-only operations: lookup, prefix sums, and iteration in both directions.
+//! Read-only operations: lookup, the number and size of the keys below a bound, and iteration in both
+//! directions.
 //!
 //! Iteration recurses once per tree level; a billion keys need six levels.
 

@@ -63,7 +63,8 @@ pub(super) enum Effect {
     LeaseRevoked { id: i64 },
     /// What a command has changed, for the archive.
     Recorded(Box<Record>, Option<Arc<EventBatch>>),
-    /// A segment has ended at the boundary, with the timeline and the members after it.
+    /// A segment of the archive has ended. The fields are the timeline's state after that segment, the
+    /// boundary at which the segment ended, and the cluster's members at that point.
     Sealed(Box<Timeline>, Boundary, Vec<MemberName>),
 }
 
@@ -104,7 +105,9 @@ impl Applying<'_> {
             return Ok(());
         }
         let revision_before = self.revision;
-        // A put never releases the state lock midway, so readers need no copy of the index from before it.
+        // In a long entry, a command can release the state lock halfway, so `begin_revision` saves a snapshot
+        // of the index for readers to use meanwhile. A put never releases the lock halfway, and needs no
+        // snapshot.
         if !matches!(command.inner(), Command::Put(_)) {
             self.begin_revision();
         }
@@ -203,8 +206,8 @@ impl Applying<'_> {
 }
 
 impl State {
-    /// Notes that the entry in progress needs `level`. A downgrade waits until such entries have left the
-    /// log.
+    /// Records that the log entry being applied contains a command of feature level `level`. An older release
+    /// cannot decode such an entry, so a downgrade waits until it has been purged from the log.
     fn note_feature_level(&mut self, level: FeatureLevel) {
         if level > FeatureLevel::One {
             let index = self.applied.map_or(0, |applied| applied.index + 1);

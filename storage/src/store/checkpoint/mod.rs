@@ -57,14 +57,15 @@ use crate::mutant;
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{LeaseCheckpoints, LeaseRow, Replaced, Rewrite, Tables, WriteBatch};
 
-/// Durable commits after a compaction's last deletion until redb has freed the pages. It retains them for the
-/// previous commit and for read transactions that began earlier.
+/// The number of durable commits that must follow a deletion of rows before redb has freed their pages. redb
+/// retains the pages for the previous commit, and for read transactions that began earlier.
 const FREED_AFTER: u8 = 3;
 
 /// The storage thread's handle, which writes applied changes to the database. One thread owns it.
 pub struct Checkpointer {
     shared: Arc<Shared>,
-    /// The generation of the state that the other fields refer to.
+    /// The generation of the state that the other fields refer to. The state's generation increases whenever
+    /// a snapshot replaces the state, so a mismatch means that the work in progress here is obsolete.
     generation: u64,
     /// The log position and the finished compaction that the last step wrote.
     written: Option<(Option<LogPosition>, Option<u64>)>,
@@ -75,11 +76,12 @@ pub struct Checkpointer {
     space_steps: u8,
     /// Whether there are free blocks to reclaim now.
     space_is_free: bool,
-    /// The newest compaction whose pass is complete. Only the tombstones that are kept for the index file can
-    /// remain.
+    /// The revision of the newest compaction that has scanned all of its rows and deleted the dead ones. Only
+    /// the tombstones that recovery needs in addition to the index file can still be in the database (see
+    /// [`tombstones`]).
     passed: Option<u64>,
-    /// The newest compaction that is reported as finished. It follows `passed`, but only while the kept
-    /// tombstones take little space.
+    /// The revision of the newest compaction that is reported as finished. It advances to `passed` once no
+    /// tombstones are kept, or once the kept ones may stay and take at most about 3% of the rows' bytes.
     finished: Option<u64>,
     keeps: KeepTombstones,
     kept: KeptTombstones,
@@ -109,7 +111,8 @@ pub struct CheckpointStep {
     pub durable: Option<LogPosition>,
     /// Bytes of the rows written since the last durable step.
     pub unsynced_bytes: u64,
-    /// Bytes of earlier steps that the next durable step must flush to disk, if known.
+    /// Bytes of the database file's blocks that were written since the last durable commit, and that the next
+    /// durable step must therefore flush to disk. A step always reports `Some`.
     pub unsynced_file_bytes: Option<u64>,
     /// Whether a compaction has more rows to delete.
     pub compaction_pending: bool,
@@ -143,7 +146,9 @@ pub enum StepEvent {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IndexFileAge {
-    /// Rows written since the index file. A compacted revision counts as at most one.
+    /// An estimate of the rows written since the index file's revision: the number of newer records in the
+    /// history, or the number of newer main revisions if that is greater. The second number matters after a
+    /// compaction, which drops records from the history.
     pub behind: u64,
     /// Whether the index file is missing or unusable, or a compaction has passed its revision. In these cases
     /// `behind` can be far below the number of rows that a startup reads.
@@ -164,7 +169,7 @@ struct Captured {
     written: u64,
     /// The oldest revision that a long read needs.
     pinned: Option<u64>,
-    /// The content of the index file, if one is to be written.
+    /// The snapshots from which a new index file is written, if this step is to start one.
     moment: Option<Moment>,
 }
 
@@ -406,8 +411,9 @@ impl Checkpointer {
             entry
         });
         let mut state = self.shared.state.lock();
-        // The state counts the command that failed as applied. After a checkpoint of that state, the replay
-        // of the entry would drop the command as a duplicate.
+        // The entry lock holds a position only if a fault interrupted that entry. The state may then count
+        // the interrupted command as applied, although its changes are incomplete. If that state were
+        // checkpointed, the replay after a restart would drop the command as a duplicate.
         if let Some(at) = *entry {
             return Err(Fault::Unusable {
                 path: state.tables.path().to_owned(),
@@ -454,8 +460,9 @@ impl Checkpointer {
         }
         let tables = Arc::clone(&state.tables);
         let moment = (durable && std::mem::take(&mut self.index_file_wanted)).then(|| state.moment());
-        // This is read under the state lock. A read that is pinned later is at or above the captured compact
-        // revision, so it needs no row that this step can delete.
+        // A long read *pins* its revision, so that compaction waits before deleting the rows that it needs.
+        // The oldest pin is read under the state lock. A read that starts later cannot be below the captured
+        // compact revision, so it needs no row that this step can delete.
         let pinned = self.shared.pins.oldest();
         MutexGuard::unlock_fair(state);
         MutexGuard::unlock_fair(entry);
@@ -484,13 +491,14 @@ impl Checkpointer {
         );
         state.overlay.mark_written(captured.batch.meta.revision);
         self.shared.projected_size.checkpointed(&state);
-        // Keep the links while an index file is being written. A crash can undo the compaction, and recovery
-        // would then need links that the file does not have.
+        // Drop the history links (from each record to its key's previous record) of compacted revisions, but
+        // not while an index file is being written, because it copies them from here. A crash can undo the
+        // compaction, and recovery would then need links that are missing from the file.
         if self.index_file.is_none()
             && let Some(finished) = self.fully_compacted()
         {
-            // The links of `finished` itself stay, because the next compaction must find the tombstones at
-            // that revision.
+            // Only the links before the revision `finished` are dropped. A compaction leaves the tombstones
+            // at its own revision in place, and the next compaction finds them through that revision's links.
             state.history.truncate_before(finished);
         }
         if durable {
@@ -538,8 +546,10 @@ mod tests {
         assert_eq!(events.take(), []);
     }
 
-    /// A member installs snapshots on the thread that writes checkpoints, so that this cannot happen there;
-    /// whoever moves one of them must not find a position of the old state taken for durable in the new one.
+    /// If a snapshot replaces the state in the middle of a step, the position captured from the old state
+    /// must not count as durable in the new one. A member installs a snapshot only between two steps
+    /// (`StorageThread::replace` in the raft crate), so this cannot happen today. The test guards against a
+    /// change to that locking.
     #[test]
     fn what_was_captured_of_a_replaced_state_says_nothing_of_the_new_one() {
         let mut ahead = Fixture::new();

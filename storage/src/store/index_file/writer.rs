@@ -1,8 +1,12 @@
 //! [`Writer`]: writes an [index file](super) in small steps, while apply continues.
 //!
-//! The keys and the recent changes come from snapshots that were taken when the file was begun. The history
-//! links have no snapshots, so they are copied from the live state, a few at a time under its lock. That is
-//! safe because the links of past revisions never change; they can only be dropped.
+//! The index entries and the recent creations and deletions of keys come from snapshots, which the [`Moment`]
+//! holds.
+//!
+//! The file also stores the *history links*, which point from each record to the previous record of the same
+//! key (see [`History`]). The history has no snapshots, so the links are copied from the live state, a few at
+//! a time under its lock. That is safe because the links of past revisions never change; they can only be
+//! dropped.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -84,7 +88,9 @@ enum Pause {
 }
 
 impl Writer {
-    /// Starts the index file of `database`, in which `moment` must already be durable.
+    /// Starts an index file for `database` with the snapshots in `moment`. The database must already be
+    /// durable up to their revision, because recovery cannot use an index file that is newer than the
+    /// checkpoint.
     pub(crate) fn begin(disk: Arc<dyn Disk>, database: &Path, moment: Moment) -> Result<Self, Fault> {
         let Moment {
             revision,
@@ -214,8 +220,8 @@ impl Writer {
                 Section::Entries(last)
             }
             None => {
-                // All entries are written. Release the snapshot, so that apply stops copying nodes on its
-                // account.
+                // All entries are written, so release the snapshot. While it exists, apply must copy each
+                // index node that it shares with the snapshot before changing that node.
                 self.root = IndexRoot::default();
                 Section::Links(0)
             }

@@ -115,11 +115,13 @@ pub(super) struct Responder<'a> {
     saved_keys: SavedKeys,
 }
 
-/// The state that a deferred read must see. [`Responder::finish`] turns it into a [`Basis`], where the fields
-/// are described.
+/// The state that a deferred read must see. [`Responder::finish`] turns it into a [`Basis`].
 struct Moment {
+    /// The index entries that the read needs, as they were at its operation.
     keys: Saved,
+    /// The main revision that `keys` shows. Within a transaction, `keys` may have only its first changes.
     present: u64,
+    /// The newest main revision whose changes are all in `keys`.
     complete: u64,
 }
 
@@ -208,7 +210,9 @@ impl<'a> Responder<'a> {
                     present,
                     complete,
                 },
-                // Counting keys at a past revision relies on a root that shows whole revisions.
+                // The range names a revision, so it uses the index as it is after the command. Counting the
+                // keys at a past revision starts from the count in the root, and undoes the changes of whole
+                // revisions. A root from the middle of a transaction would give a wrong count.
                 None => Basis {
                     root: state.index.root(),
                     present: state.revision,

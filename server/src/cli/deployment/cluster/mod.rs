@@ -29,12 +29,14 @@
 //! the cluster directory, and the run ends. This design has three consequences:
 //!
 //! * **An interrupted command is simply run again.** If the operator presses Ctrl-C after round 2, the next
-//!   `apply` observes the same state as round 3, and continues from there. Only a recovery keeps a record
-//!   between runs.
+//!   `apply` observes the same state as round 3, and continues from there. The loop saves its progress
+//!   between runs only for a recovery.
 //! * **A failure changes the next decision.** If m1 exits with the new setting, round 3 decides `RollBack(1)`
 //!   instead, and the run ends before it touches m2 or m0.
-//! * **The plan needs no rules of its own.** It is the same function, run on a simulated cluster in which
-//!   every step succeeds. So a refusal that would come halfway comes before the first change.
+//! * **The plan uses the same rules as the run.** The *plan* is the list of steps that the operator confirms
+//!   beforehand. It comes from the same decision function, run on a simulated cluster in which every step
+//!   succeeds. So if the rules would refuse to continue halfway, the command refuses before it changes
+//!   anything.
 //!
 //! `decide/tests/example.rs` checks this example. `docs/internals/cluster-commands.md` lists the safety
 //! rules.
@@ -46,8 +48,8 @@
 //! * A *machine* is the host of one member. It is *reachable* if it responds over SSH, and belongs to this
 //!   cluster or to none.
 //! * A command's *scope* is the part of the cluster directory that the command deploys.
-//! * To *plan* a change of the cluster directory is to stage it. Reads see the change, but only
-//!   `Directory::commit` writes it.
+//! * To *plan* a change of the cluster directory is to stage it in memory, which is unrelated to the plan of
+//!   steps above. Reads see the staged change, but only `Directory::commit` writes it to disk.
 //! * The *world* is the observed state of all machines. A *view* is one member's status report.
 //! * A member is *healthy*, or *serves*, if it has just completed a linearizable read. That proves that it
 //!   has a quorum.

@@ -49,18 +49,19 @@ fn apply_rules(situation: &Situation<'_>) -> Next {
     let preparation = guards::refusal(situation).map(Next::Refuse)
         // A change that has broken one member must not reach the next one.
         .or_else(|| delivery::after_failure(situation))
-        // Stop a moved member before it gets the settings for its new address. With those settings and its
-        // old data, it could join a part of the old cluster.
+        // If a recovery gives a member a new address, stop that member before it gets the settings for that
+        // address. With those settings and its old data, it could join a part of the old cluster.
         .or_else(|| recovery::halt_of_moved(situation).map(Next::Do))
-        // The bootstrap record precedes every delivery. Otherwise a machine could get settings that bootstrap
-        // a second cluster.
+        // Once the cluster has run, set `ETCD_INITIAL_CLUSTER_STATE=existing` in the cluster directory before
+        // deploying any files. A machine that got the value `new` could bootstrap a second cluster.
         .or_else(|| bootstrap::record(situation).map(Next::Do))
         .or_else(|| delivery::next(situation).map(Next::Do));
     if situation.goal.restarts == Restarts::CopyOnly {
         return preparation.unwrap_or_else(|| Next::Done(outcome::unreachable(situation)));
     }
     preparation
-        // The rules below would start the old cluster again, which a recovery has just stopped.
+        // A recovery comes before the rules below, because they would restart the members of the old cluster
+        // that it has just stopped.
         .or_else(|| recovery::next(situation))
         .or_else(|| bootstrap::next(situation))
         // A lost member counts towards the size of the quorum, and blocks restarts until it is removed.

@@ -1,13 +1,19 @@
 //! Decides the first half of `restore` and `recover`, which stops the old cluster and replaces its data.
 //!
 //! * `restore` stops every member, and restores the snapshot on each voter.
-//! * `recover` stops every member, reads the end of each log, and starts the member with the newest log once
-//!   with `--force-new-cluster`. That member is the *survivor*, and this start *forces* it. When the survivor
-//!   is healthy, the data of all other members is moved aside.
+//! * `recover` first starts the stopped members that could rejoin the old cluster, to check that it really
+//!   has no quorum. It then stops every member, reads the end of each log, and starts the member with the
+//!   newest log once with `--force-new-cluster`. This start *forces* the member. When that member is healthy,
+//!   the data of all other members is moved aside.
 //!
-//! Both end with [`Step::Switch`], which records that no machine has the old cluster's data in place. From
-//! there, the ordinary rules start the members that have data, and add the others. Before the switch, no
-//! member except the forced survivor runs or starts at boot, so an interruption never leaves two clusters.
+//! The *survivors* are the members that still have their data, and that `recover` could therefore force. *The
+//! survivor*, in the singular, is the one that it has chosen. To *halt* a member is to stop its service and
+//! to disable it, so that it does not start at boot.
+//!
+//! Both commands end their first half with [`Step::Switch`], which records that no machine has the old
+//! cluster's data in place. From there, the ordinary rules start the members that have data, and add the
+//! others. From the first change of data until the switch, every reachable member except the survivor stays
+//! halted, so an interruption never leaves two clusters.
 
 use std::collections::BTreeSet;
 
@@ -47,8 +53,9 @@ pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
     })
 }
 
-/// Whether stopping this machine would stop the member `entry` of `view`. A machine with a copy of that
-/// member's disk at another address does not count, unless the member is healthy there.
+/// Whether stopping this machine would stop the member `entry` of `view`. If the command line says that the
+/// member has moved to this machine, the machine may have only a copy of its disk, while the original still
+/// runs at the old address. Such a machine counts only if the member is healthy on it.
 fn runs(reachable: Reachable<'_>, view: &View, entry: &Entry) -> bool {
     (!reachable.machine.has_moved || reachable.host.is_serving())
         && Situation::entry_in(view, reachable.machine) == Some(entry)
@@ -150,9 +157,12 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     }
 }
 
-/// Returns the number of members that `--without` names but the cluster directory does not list, while no
-/// member reports the member list. They count towards the size of the old cluster. Otherwise the survivors
-/// would look like a quorum as soon as the run has stopped them.
+/// Returns the number of members that `--without` names but the cluster directory does not list. Returns 0 if
+/// any member reports the member list, because that list already includes them.
+///
+/// Once the run has stopped all members, the number of voters comes from the cluster directory. Without these
+/// additional members that number would be too low, the survivors could look like a quorum, and [`refusal`]
+/// would end the recovery halfway.
 fn uncounted_members(situation: &Situation<'_>) -> usize {
     let is_unknown = |name: &&String| {
         !situation
@@ -178,12 +188,13 @@ fn can_rejoin(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     !has_moved(situation, reachable.machine) && !reachable.host.is_retired()
 }
 
-/// Finds a quorum of the old cluster that has come back since a survivor was chosen, and may have
-/// acknowledged writes since.
+/// Returns the reason to refuse `recover` if the old cluster has regained a quorum since the survivor was
+/// chosen. That quorum may have acknowledged writes that the survivor does not have.
 fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
     let index = situation.run_state.survivor?;
     let survivor = &situation.world.machines[index];
-    // If the survivor serves together with others, it was never forced, and the ordinary refusal applies.
+    // A healthy survivor that lists other members was never forced, and is still part of the old cluster.
+    // `refusal` reports that case as a cluster that has a quorum.
     if survivor
         .host()
         .is_some_and(|host| host.is_serving() && !is_alone(host))
@@ -250,10 +261,12 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
 /// cluster would continue acknowledging writes that the restore discards.
 fn restore(situation: &Situation<'_>, cluster_id: &str) -> Step {
     let data_step = |reachable: Reachable<'_>| match &reachable.host.data {
-        // This machine is done. Another restore on it would never let the run end.
+        // This machine already has the restored data. Without this case, the run would restore it again in
+        // every round, and never end.
         Data::Of(identity) if identity.cluster_id == cluster_id => None,
-        // The cluster directory names another data directory. The machine gets that setting only once the old
-        // data directory is empty, because only its current settings say where the old data is.
+        // The cluster directory gives this member a different data or WAL directory. Only the machine's
+        // current settings say where the old data is, so that data is moved aside first. The machine gets the
+        // new settings afterwards.
         Data::Of(_) | Data::Incomplete if reachable.host.changes_data_directory => {
             Some(Step::SetAside(reachable.index))
         }
@@ -261,11 +274,13 @@ fn restore(situation: &Situation<'_>, cluster_id: &str) -> Step {
             Some(Step::Restore(reachable.index))
         }
         Data::None => None,
-        // After the switch, a replica or a member that is left out could be started on its old data.
+        // A replica, or a member that is excluded from the restore, does not get the snapshot. Its old data
+        // is moved aside, because the member could otherwise be started on that data after the switch.
         Data::Of(_) | Data::Incomplete => Some(Step::SetAside(reachable.index)),
     };
-    // Machines with data are restored first, because such a machine can reject the new revision as too low.
-    // If the first machine does, no data has changed yet.
+    // Machines with data are restored first. Such a machine rejects the restore if the restored cluster would
+    // start at a revision that is too low compared with the machine's old data. If the first machine rejects
+    // it, no data has changed yet, and the old cluster can be started again.
     let (with_data, empty): (Vec<_>, Vec<_>) = situation
         .reachable()
         .partition(|reachable| reachable.host.data != Data::None);
@@ -281,8 +296,9 @@ fn survivors<'a>(situation: &Situation<'a>) -> impl Iterator<Item = Reachable<'a
         .filter(|reachable| matches!(reachable.host.data, Data::Of(_)))
 }
 
-/// Returns the survivor, if it is known to have been started with `--force-new-cluster`. The recovery's
-/// record alone does not prove that, because the record is written before the start.
+/// Returns the survivor, if it is known to have been started with `--force-new-cluster`: either this run has
+/// forced it, or it reports that it is the only member. Its name in `unfinished.json` is no proof, because
+/// that file is written before the start.
 fn forced_survivor<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
     let run_state = situation.run_state;
     survivors(situation).find(|reachable| {
@@ -293,9 +309,10 @@ fn forced_survivor<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
 
 /// Returns the next step towards forcing the member with the newest log.
 ///
-/// Every member that has data is started first, because only a running member reports how many voters the
-/// cluster has. If the run relied on the count in the cluster directory, it could force a new cluster
-/// although the remaining members are a quorum.
+/// The members that have data and could rejoin the old cluster are started first, because only a running
+/// member reports how many voters the cluster has. If the run relied on the count in the cluster directory,
+/// it could force a new cluster although the remaining members are a quorum. This check ends when the run
+/// halts the first member that has not moved.
 fn choose_survivor(situation: &Situation<'_>) -> Next {
     let run_state = situation.run_state;
     let is_checking_for_quorum = run_state
@@ -304,7 +321,8 @@ fn choose_survivor(situation: &Situation<'_>) -> Next {
         .all(|index| situation.world.machines[*index].has_moved);
     if is_checking_for_quorum {
         let is_untried = |reachable: &Reachable<'_>| {
-            // Only the survivor's report shows whether an interrupted run has forced it.
+            // Only the survivor's status report shows whether an interrupted run has already forced it. So a
+            // survivor that hangs without reporting is restarted.
             let may_be_forced_unseen = run_state.survivor == Some(reachable.index)
                 && reachable.host.is_hung()
                 && reachable.host.view.is_none();
@@ -358,7 +376,8 @@ fn force(situation: &Situation<'_>, survivor: Reachable<'_>) -> Next {
     let name = &survivor.machine.name;
     // The others keep their data until the survivor serves. If it fails, one of them can still be forced.
     if survivor.host.is_serving() {
-        // A forced member keeps the peer URLs that it had, at which no new member would find it.
+        // A forced member keeps its old peer URLs in the member list. If its address has changed, update
+        // them, because the members that are added next could not reach it otherwise.
         if situation.is_listed_elsewhere(survivor.machine) {
             return Next::Do(Step::UpdateMember(survivor.index));
         }
@@ -378,15 +397,16 @@ fn force(situation: &Situation<'_>, survivor: Reachable<'_>) -> Next {
              another member, add --without {name}"
         )),
         (None, Some(_)) => outcome::wait_for(survivor),
-        // An interrupted run has forced the survivor. Choosing another would lose the writes since then.
+        // An earlier, interrupted run forced the survivor, which is not healthy now. Force the same member
+        // again, because choosing another would lose the writes that it has acknowledged since.
         (None, None) => {
             Next::Do(halt_all_but(situation, Some(survivor.index)).unwrap_or(Step::Force(survivor.index)))
         }
     }
 }
 
-/// Returns the step that halts the next machine other than `exception`. A stopped member is halted too,
-/// because systemd or a reboot could start it on the old data.
+/// Returns the step that halts the next machine other than `exception`. A member that is already stopped is
+/// halted too, which disables its service. Otherwise systemd or a reboot could start it on the old data.
 fn halt_all_but(situation: &Situation<'_>, exception: Option<usize>) -> Option<Step> {
     let may_run = |reachable: &Reachable<'_>| {
         reachable.host.is_running() || !situation.run_state.halted.contains(&reachable.index)

@@ -1,8 +1,11 @@
-//! Decides which of its starts and stops a run reverts when it ends without reaching its goal.
+//! Decides which of its starts and stops a run reverts when it ends.
 //!
-//! For example, a `restore` stops all members, and then the first machine rejects the snapshot. The old data
-//! is intact, so the run starts the members again instead of leaving the cluster down. Once any data has
-//! changed, nothing is reverted, and the operator must repeat the command to finish it.
+//! * [`restarts`] applies only to a run that failed. For example, a `restore` stops all members, and then the
+//!   first machine rejects the snapshot. The old data is intact, so the run starts the members again instead
+//!   of leaving the cluster down. Once any data has changed, no member is restarted, and the operator must
+//!   repeat the command to finish it.
+//! * [`halts`] applies to every run. It disables the services that the run enabled for members that do not
+//!   work.
 
 use super::delivery::has_failed;
 use super::situation::{Reachable, Situation};
@@ -16,11 +19,14 @@ pub(crate) fn restarts(before: &World, now: &World, goal: &Goal, run_state: &Run
     let has_same_data = |reachable: Reachable<'_>| {
         former_host(&reachable).is_some_and(|former| former.data == reachable.host.data)
     };
-    // Restart nothing if data has changed. A forced start does not change the ids in the data, so it needs
-    // its own condition.
+    // Restart nothing if data has changed. `has_same_data` compares only the cluster id and the member id,
+    // and `--force-new-cluster` changes neither. So the data also counts as changed as soon as `recover` has
+    // chosen a survivor.
     if run_state.has_switched || run_state.survivor.is_some() || !situation.reachable().all(has_same_data) {
         return Vec::new();
     }
+    // Do not restart a member that the command removes, if a healthy member confirms that it is no longer in
+    // the member list.
     let is_still_listed = |reachable: &Reachable<'_>| {
         reachable.machine.intent != Intent::Leave
             || situation.serving_view.is_none()
@@ -38,9 +44,9 @@ pub(crate) fn restarts(before: &World, now: &World, goal: &Goal, run_state: &Run
     machines.map(|reachable| Step::Start(reachable.index)).collect()
 }
 
-/// Returns the steps that disable each service which the run has enabled, and whose member does not work.
-/// systemd would keep starting it, and it could take its ports from another program, such as etcd after a
-/// reboot.
+/// Returns the steps that stop and disable each service that the run enabled, and whose member does not work.
+/// systemd would otherwise keep starting the member, which could then occupy ports that another program
+/// needs. For example, after a reboot it could bind etcd's ports before etcd does.
 pub(crate) fn halts(before: &World, now: &World, goal: &Goal, run_state: &RunState) -> Vec<Step> {
     let situation = Situation::new(now, goal, run_state);
     let was_enabled_by_run = |reachable: &Reachable<'_>| {

@@ -43,8 +43,11 @@ pub(super) fn refresh(sites: &mut [Site], context: &Context<'_>) {
     concurrently(sites, |site| site.refresh(context));
 }
 
-/// Decides which of its own files each machine keeps if its member is re-created. This is done once, because
-/// the decision depends on files that the run changes.
+/// Decides which of its installed TLS files each machine keeps if `replace`, `recover` or `restore`
+/// re-creates its member. Another tool may have renewed those files, so that they are newer than the cluster
+/// directory's (see [`recreation::kept_files`]).
+///
+/// The decision is made once per run, because it depends on files that the run itself changes.
 pub(super) fn choose_kept_files(sites: &mut [Site]) {
     let all_facts: Vec<_> = sites.iter().map(|site| &site.facts).collect();
     let kept_files = |site: &Site| match site.has_moved {
@@ -58,7 +61,8 @@ pub(super) fn choose_kept_files(sites: &mut [Site]) {
     }
 }
 
-/// Returns why the members refuse `credentials`, if those are not valid yet on any machine.
+/// Returns an error message if the client certificate in `credentials` is not valid yet by the clock of every
+/// reachable machine whose member requires a certificate. All of those members would reject it.
 pub(super) fn premature_credentials(
     sites: &[Site],
     credentials: &Credentials,
@@ -107,9 +111,15 @@ pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
     sites.iter().map(machine).collect()
 }
 
-/// Describes a change that the cluster directory does not have, and that a run on `sites` would undo.
-/// `machines` are those sites in the world. Also returns the `--set` flags that would revert the settings
-/// among such changes.
+/// Checks whether this copy of the cluster directory is outdated, so that deploying it would undo a change on
+/// the machines. Returns:
+///
+/// * a description of one such change, if there is any;
+/// * for each setting that would be undone, a `--set` flag with the cluster directory's value. An operator
+///   who reverted the setting on purpose can pass these flags to `apply`.
+///
+/// `machines` is the result of [`machines`] for `sites`, in the same order. `own_serial` is the serial number
+/// of the client certificate with which this command calls the members.
 pub(super) fn undone_change(
     sites: &[Site],
     machines: &[Machine],
@@ -124,9 +134,11 @@ pub(super) fn undone_change(
     let reachable_sites = present_sites
         .filter(|(_, machine)| machine.host().is_some())
         .map(|(site, _)| site);
-    // A new member gets all files of the cluster directory, and has no `trust.log` of its own to compare
-    // with. So if the run installs a member, the other machines are compared in full: the new member would
-    // miss any change that they have and the directory does not.
+    // Each machine's `trust.log` lists the changes that were deployed to it. Normally only the changes within
+    // the command's scope matter. But a new member gets all files of the cluster directory, and has no
+    // `trust.log` yet to compare with. So if the run installs a member, the other machines are compared with
+    // `Scope::Everything`: the new member would miss any change that they have and the cluster directory does
+    // not.
     let installs_member = reachable_sites.clone().any(|site| {
         site.intent.is_managed()
             && site.final_scope() == Scope::Everything
