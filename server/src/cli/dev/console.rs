@@ -1,4 +1,4 @@
-//! [`Console`]: carries out `stop NAME` and `start NAME`, with which the user of `kelson dev` tries a failover.
+//! [`Console`]: carries out `stop NAME` and `start NAME`, which let the user of `kelson dev` try a failover.
 
 use std::collections::BTreeSet;
 
