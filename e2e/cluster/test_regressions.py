@@ -236,3 +236,15 @@ def test_wal_dump_prints_the_summary_that_recover_reads(scratch):
     arguments = [kelson(), "wal-dump", "--data-dir", member.data, "--wal-dir", "", "--to-index", "0"]
     summary = subprocess.run(arguments, capture_output=True, text=True, check=True).stderr
     assert re.search(r"(?m)^member \w+ of cluster \w+: entries from \d+, last T\d+-\d+, committed ", summary), summary
+
+
+@pytest.mark.release
+def test_a_damaged_certificate_on_a_lost_host_blocks_no_recovery_after_a_pull(lab):
+    site = Site(lab, 3, 3)
+    site.put("first")
+    for host in site.hosts[1:]:
+        host.lose_disk()
+    site.hosts[2].run("truncate -s 0 /etc/kelson/peer.crt")
+    expect("damaged on the host of m3", site.run("kelson cluster pull . --yes"))
+    site.run("kelson cluster recover . --yes --without m3")
+    assert site.run("kelson get /app/first --print-value-only --endpoints https://10.0.0.1:2379").strip() == "value"

@@ -24,7 +24,7 @@ use crate::config::urls::Url;
 pub(crate) const OWN_FILES: [&str; 4] = ["peer.crt", "server.crt", "peer.key", "server.key"];
 
 /// The variables that name a member's own certificates, each with that of its key.
-const KEY_PAIRS: [(&str, &str); 3] = [
+pub(super) const KEY_PAIRS: [(&str, &str); 3] = [
     ("ETCD_CERT_FILE", "ETCD_KEY_FILE"),
     ("ETCD_PEER_CERT_FILE", "ETCD_PEER_KEY_FILE"),
     ("ETCD_PEER_CLIENT_CERT_FILE", "ETCD_PEER_CLIENT_KEY_FILE"),

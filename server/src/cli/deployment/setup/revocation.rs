@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{anyhow, bail};
 use rcgen::RevokedCertParams;
 use time::OffsetDateTime;
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
+use x509_parser::asn1_rs::Header;
+use x509_parser::prelude::{ASN1Time, AlgorithmIdentifier, CertificateRevocationList, FromDer, X509Name};
 
 use super::authority::{Authority, CLIENT_CA};
 use super::certificate::{Certificate, now};
@@ -121,6 +122,18 @@ impl Revoked {
         );
         Ok(())
     }
+}
+
+/// Returns the `thisUpdate` of the revocation list in DER that begins with `head`.
+pub(crate) fn issue_time(head: &[u8]) -> Option<OffsetDateTime> {
+    // RFC 5280, section 5.1: two nested sequences, an optional version, the algorithm, the issuer and the
+    // time.
+    let (rest, _) = Header::from_der(head).ok()?;
+    let (rest, _) = Header::from_der(rest).ok()?;
+    let rest = u32::from_der(rest).map_or(rest, |(rest, _)| rest);
+    let (rest, _) = AlgorithmIdentifier::from_der(rest).ok()?;
+    let (rest, _) = X509Name::from_der(rest).ok()?;
+    ASN1Time::from_der(rest).ok().map(|(_, time)| time.to_datetime())
 }
 
 /// Returns the path of the directory's list, and those of the members' copies.

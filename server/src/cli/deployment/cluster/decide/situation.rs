@@ -62,7 +62,7 @@ impl<'a> Situation<'a> {
         })
     }
 
-    /// Returns the reachable machines, and should match the cluster directory.
+    /// Returns the reachable machines that this run makes match the cluster directory.
     pub(super) fn managed(&self) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
         self.reachable()
             .filter(|reachable| reachable.machine.intent.is_managed())

@@ -49,14 +49,11 @@ pub(super) fn refresh(sites: &mut [Site], context: &Context<'_>) {
 ///
 /// The decision is made once per run, because it depends on files that the run itself changes.
 pub(super) fn choose_kept_files(sites: &mut [Site]) {
-    let all_facts: Vec<_> = sites.iter().map(|site| &site.facts).collect();
-    let kept_files = |site: &Site| match site.has_moved {
-        true => Default::default(),
-        false => recreation::kept_files(&site.wanted, &site.facts, &all_facts),
-    };
-    let choices: Vec<_> = sites.iter().map(kept_files).collect();
-    for (site, kept_files) in sites.iter_mut().zip(choices) {
-        site.kept_files = kept_files;
+    for site in sites {
+        site.kept_files = match site.has_moved {
+            true => Default::default(),
+            false => recreation::kept_files(&site.wanted, &site.facts),
+        };
         site.update_target();
     }
 }

@@ -12,11 +12,11 @@ use std::path::Path;
 use super::target::is_flag_of_unit;
 use super::validity::installed_certificate;
 use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::remote::facts::Facts;
+use crate::cli::deployment::cluster::remote::facts::{CERTIFICATE_BYTES_MAX, Facts};
 use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
 use crate::cli::deployment::setup::environment::with_setting;
+use crate::cli::deployment::setup::revocation;
 use crate::cli::deployment::setup::settings::delivered_path;
 
 /// Whether a run re-creates the member of a machine that has that member's settings.
@@ -52,11 +52,10 @@ pub(super) fn member(
 }
 
 /// Returns the paths below `/etc/kelson` of the TLS files that a machine keeps when its member is re-created.
-/// `all_facts` are those of all machines.
 ///
 /// If Kelson does not issue a cluster's certificates, another tool may renew them on the machines. No log
 /// shows that, and the cluster directory's copies are then as old as the last `pull`.
-pub(super) fn kept_files(wanted: &DesiredMember, facts: &Facts, all_facts: &[&Facts]) -> BTreeSet<String> {
+pub(super) fn kept_files(wanted: &DesiredMember, facts: &Facts) -> BTreeSet<String> {
     let name_of = |path: &String| delivered_path(Path::new(path));
     let mut kept_files = BTreeSet::new();
     let mut has_new_certificate = false;
@@ -77,24 +76,42 @@ pub(super) fn kept_files(wanted: &DesiredMember, facts: &Facts, all_facts: &[&Fa
     let bundles = wanted.trust_files.iter().filter_map(|path| wanted.file_at(path));
     let is_managed_by_kelson = bundles.flat_map(Certificate::all_in).any(|ca| ca.is_kelsons_ca())
         || !wanted.log().revocations().is_empty();
-    // A new certificate in the cluster directory may need the directory's bundles.
-    if is_managed_by_kelson || has_new_certificate {
+    if is_managed_by_kelson {
         return kept_files;
     }
-    // If some machine has the cluster directory's version of a bundle or a list, this machine has missed it.
-    let is_on_no_machine = |file: &String| {
-        let digest = wanted.files.get(file).map(|contents| sha256_hex(contents));
-        facts.digests.contains_key(file)
-            && all_facts
-                .iter()
-                .all(|other| other.digests.get(file) != digest.as_ref())
-    };
-    kept_files.extend(
-        wanted
-            .trust_files
-            .iter()
-            .filter_map(name_of)
-            .filter(is_on_no_machine),
-    );
+    // The versions on the other machines prove nothing, because any machine can have missed an update. So a
+    // machine keeps its own file unless the dates show that the cluster directory's is newer.
+    for path in &wanted.trust_files {
+        let (Some(own), Some(installed)) = (wanted.file_at(path), facts.needed_files.get(path)) else {
+            continue;
+        };
+        let is_replaced = match revocation::issue_time(own) {
+            Some(issued_at) => facts
+                .lists_issued_at
+                .get(path)
+                .is_none_or(|time| *time < issued_at),
+            // A new certificate in the cluster directory may need the directory's bundles.
+            None if Certificate::first_in(own).is_some() => {
+                has_new_certificate || is_newer_bundle(own, installed)
+            }
+            None => false,
+        };
+        if !is_replaced {
+            kept_files.extend(name_of(path));
+        }
+    }
     kept_files
+}
+
+/// Whether `bundle` is from a later stage of a change of CAs than `installed`. Such a change first adds a CA
+/// that starts later, and then removes the CA that starts earlier.
+fn is_newer_bundle(bundle: &[u8], installed: &[u8]) -> bool {
+    let stage = |contents: &[u8]| {
+        let starts: Vec<_> = Certificate::all_in(contents)
+            .iter()
+            .map(Certificate::start)
+            .collect();
+        (starts.iter().max().copied(), starts.iter().min().copied())
+    };
+    installed.len() < CERTIFICATE_BYTES_MAX && stage(bundle) > stage(installed)
 }

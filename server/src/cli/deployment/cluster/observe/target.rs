@@ -9,8 +9,10 @@ use std::path::Path;
 
 use anyhow::Context;
 
+use crate::base::key_text::bounded;
 use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
+use crate::cli::deployment::setup::clients::{self, Issued};
 use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
 use crate::cli::deployment::setup::env_file::{changed_names, parse_leniently};
 use crate::cli::deployment::setup::environment::{CLUSTER_STATE, with_setting};
@@ -97,6 +99,25 @@ fn gets_revocations(wanted: &DesiredMember, facts: &Facts) -> bool {
             wanted.flattened.get(variable).map(String::as_str),
         ] == [Some(path); 2]
         && !contradictions.any(|contradiction| contradiction.file == revocation::FILE)
+        // Such a list would not lock the client out. The commands that name the list refuse it, and say why.
+        && incompletely_revoked_client(wanted, facts).is_none()
+}
+
+/// Returns a client whose revocation the machine should get, although it has a certificate that the cluster
+/// directory does not know.
+pub(super) fn incompletely_revoked_client(wanted: &DesiredMember, facts: &Facts) -> Option<String> {
+    let known = wanted
+        .files
+        .get(clients::FILE)
+        .and_then(|record| Issued::parse(record));
+    let unknown = Issued::parse(&facts.issued)?.without(&known.unwrap_or_default());
+    let undelivered = wanted.log().without(&facts.trust_log);
+    let mut clients = unknown.common_names().map(bounded);
+    clients.find(|client| {
+        undelivered
+            .changes()
+            .any(|change| change == Change::Revocation { client })
+    })
 }
 
 /// Whether the machine's unit passes the flag of the variable `name`. A member refuses a setting that is

@@ -17,7 +17,7 @@ use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::Directory;
 use crate::cli::deployment::setup::env_file;
 use crate::cli::deployment::setup::trust_log::Log;
-use crate::cli::deployment::setup::{certs, init};
+use crate::cli::deployment::setup::{certs, init, revocation};
 
 /// Returns a new directory with the member `m1`.
 fn new_directory() -> tempfile::TempDir {
@@ -59,6 +59,11 @@ fn running(member: &DesiredMember) -> Facts {
             .needed_files
             .iter()
             .filter_map(|path| Some((path.clone(), member.file_at(path)?.to_vec())))
+            .collect(),
+        lists_issued_at: member
+            .trust_files
+            .iter()
+            .filter_map(|path| Some((path.clone(), revocation::issue_time(member.file_at(path)?)?)))
             .collect(),
         digests: member
             .files
@@ -468,6 +473,14 @@ fn a_revocation_that_misses_a_renewed_certificate_is_refused() {
             .contains("NOT revoked")
     );
     assert_eq!(undone_change(&revoking, &before_renewal, Scope::Everything), None);
+    // A command that does not name the list must not deploy it and then announce a lockout.
+    let deploys_list = |facts: &Facts| {
+        let mut facts = facts.clone();
+        facts.flattened = revoking.flattened.clone();
+        let member = target::of(&revoking, &facts, Scope::DataKey, &[]).unwrap();
+        member.files.contains_key(revocation::FILE)
+    };
+    assert!(!deploys_list(&facts) && deploys_list(&before_renewal));
 }
 
 #[test]
@@ -763,16 +776,63 @@ fn a_recreated_member_keeps_only_the_files_that_another_tool_has_renewed() {
     renewed
         .files
         .insert("server.crt".to_owned(), foreign_certificate(-1));
-    renewed.files.insert("client-ca.crl".to_owned(), b"newer".into());
-    let (old_facts, new_facts) = (running(&pulled), running(&renewed));
-    let kept = |wanted, facts, other| Vec::from_iter(recreation::kept_files(wanted, facts, &[facts, other]));
+    pulled
+        .files
+        .insert("client-ca.crl".to_owned(), foreign_list(-100));
+    renewed.files.insert("client-ca.crl".to_owned(), foreign_list(-1));
+    let kept = |wanted: &DesiredMember, installed: &DesiredMember| {
+        Vec::from_iter(recreation::kept_files(wanted, &running(installed)))
+    };
     assert_eq!(
-        kept(&pulled, &new_facts, &new_facts),
-        ["client-ca.crl", "server.crt", "server.key"]
+        kept(&pulled, &renewed),
+        [
+            "client-ca.crl",
+            "client-ca.crt",
+            "peer-ca.crt",
+            "server.crt",
+            "server.key"
+        ]
     );
     // The machine was down while the directory's files were deployed.
-    assert_eq!(kept(&renewed, &old_facts, &new_facts), [""; 0]);
-    assert_eq!(kept(&managed, &new_facts, &new_facts), [""; 0]);
+    assert_eq!(kept(&renewed, &pulled), [""; 0]);
+    assert_eq!(kept(&managed, &renewed), [""; 0]);
+
+    // Each file's versions are listed from the oldest to the newest.
+    let (old_ca, new_ca) = (foreign_certificate(-100), foreign_certificate(-1));
+    let bundles = vec![old_ca.clone(), [old_ca, new_ca.clone()].concat(), new_ca];
+    for (file, versions) in [
+        ("client-ca.crt", bundles),
+        ("client-ca.crl", vec![foreign_list(-2), foreign_list(-1)]),
+    ] {
+        let with = |contents: &[u8]| {
+            let mut member = pulled.clone();
+            member.files.insert(file.to_owned(), contents.to_vec());
+            member
+        };
+        let is_kept =
+            |own: &[u8], installed: &[u8]| kept(&with(own), &with(installed)).contains(&file.to_owned());
+        for pair in versions.windows(2) {
+            assert!(is_kept(&pair[0], &pair[1]), "an older {file} is deployed");
+            assert!(!is_kept(&pair[1], &pair[0]), "an older {file} is kept");
+        }
+        assert!(!is_kept(&versions[0], b""), "an empty {file} is kept");
+    }
+}
+
+/// Returns another tool's revocation list, which was issued `days` from now.
+fn foreign_list(days: i64) -> Vec<u8> {
+    let this_update = certificate::now() + time::Duration::days(days);
+    let list = rcgen::CertificateRevocationListParams {
+        this_update,
+        next_update: this_update + time::Duration::days(365),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: Vec::new(),
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let issuer = rcgen::Issuer::new(rcgen::CertificateParams::default(), key);
+    list.signed_by(&issuer).unwrap().der().to_vec()
 }
 
 #[test]

@@ -6,13 +6,12 @@
 //! list, so it is refused. The colleague's `restart` keeps the machines' list, so it may run.
 
 use super::differences::may_show;
+use super::target::incompletely_revoked_client;
 use crate::base::escape::shell_word;
-use crate::base::key_text::bounded;
 use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
 use crate::cli::deployment::cluster::world::View;
 use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::clients::{self, Issued};
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::trust_log::Change;
 use crate::cli::deployment::setup::{data_keys, revocation};
@@ -43,7 +42,10 @@ impl Comparison<'_> {
         if self.lacks_newest_key(scope) {
             return Some(format!("it is missing the newest data key of {name}"));
         }
-        let client = self.incompletely_revoked_client(scope)?;
+        if !scope.has_file(self.wanted, revocation::FILE) {
+            return None;
+        }
+        let client = incompletely_revoked_client(self.wanted, self.facts)?;
         Some(format!(
             "it does not know all certificates of the client {client}, so that client is NOT revoked yet"
         ))
@@ -117,27 +119,6 @@ impl Comparison<'_> {
         let wanted = self.wanted;
         (wanted.key_file.as_ref()).is_some_and(|path| {
             scope.has_file(wanted, path) && data_keys::lacks_newest(&wanted.files[path], &self.facts.keys)
-        })
-    }
-
-    /// Returns a client whose revocation the machine should get, although it has a certificate that the
-    /// cluster directory does not know.
-    fn incompletely_revoked_client(&self, scope: Scope) -> Option<String> {
-        if !scope.has_file(self.wanted, revocation::FILE) {
-            return None;
-        }
-        let known = self
-            .wanted
-            .files
-            .get(clients::FILE)
-            .and_then(|record| Issued::parse(record));
-        let unknown = Issued::parse(&self.facts.issued)?.without(&known.unwrap_or_default());
-        let undelivered = self.wanted.log().without(&self.facts.trust_log);
-        let mut clients = unknown.common_names().map(bounded);
-        clients.find(|client| {
-            undelivered
-                .changes()
-                .any(|change| change == Change::Revocation { client })
         })
     }
 

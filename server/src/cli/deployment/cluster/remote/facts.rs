@@ -8,11 +8,14 @@ use base64::engine::general_purpose::STANDARD;
 use time::OffsetDateTime;
 
 use crate::cli::deployment::cluster::world::{Data, Identity};
-use crate::cli::deployment::setup::certificate;
 use crate::cli::deployment::setup::env_file::{self, Variables};
 use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
 use crate::cli::deployment::setup::trust_log::Log;
+use crate::cli::deployment::setup::{certificate, revocation};
 use crate::config::flags::go_value;
+
+/// The length at which `print_needed_file` cuts off the certificates of one file.
+pub(crate) const CERTIFICATE_BYTES_MAX: usize = 16384;
 
 /// The state of a machine's files and of its service. It has no `Debug`, because it holds keys.
 #[derive(Clone, Default)]
@@ -71,6 +74,8 @@ pub(crate) struct Facts {
     /// Those of the member's needed files that exist, by their absolute paths, each with its certificates as
     /// PEM.
     pub needed_files: BTreeMap<String, Vec<u8>>,
+    /// When each revocation list among those files was issued. A damaged list has no entry.
+    pub lists_issued_at: BTreeMap<String, OffsetDateTime>,
     /// The TCP listeners of other programs, while the service is inactive.
     pub listeners: Vec<Listener>,
     /// The SHA-256 of those of the member's files that it has, by their paths.
@@ -229,6 +234,10 @@ impl Facts {
             trust_log: Log::parse(&bytes("trust_log").unwrap_or_default()),
             issued: bytes("issued").unwrap_or_default(),
             needed_files: values("needed_file").filter_map(needed_file).collect(),
+            lists_issued_at: values("list_head")
+                .filter_map(needed_file)
+                .filter_map(|(path, head)| Some((path, revocation::issue_time(&head)?)))
+                .collect(),
             listeners: values("listener").filter_map(Listener::parse).collect(),
             was_removed: has("was_removed"),
             digests: values("digest")

@@ -20,6 +20,7 @@ use crate::cli::common::progress;
 use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember};
 use crate::cli::deployment::cluster::world::{Data, LogPosition};
 use crate::cli::deployment::drop_ins;
+use crate::cli::deployment::setup::revocation;
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
 use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
 use crate::cli::deployment::setup::{clients, data_keys, env_file, trust_log};
@@ -125,9 +126,12 @@ impl Remote {
             [key_file(wanted), &addresses].into_iter().chain(files),
         )];
         let numbered_files = member.needed_files.iter().enumerate();
-        calls.extend(
-            numbered_files.map(|(number, path)| call("print_needed_file", [&*number.to_string(), path])),
-        );
+        for (number, path) in numbered_files {
+            calls.push(call("print_needed_file", [&*number.to_string(), path]));
+            if wanted.file_at(path).and_then(revocation::issue_time).is_some() {
+                calls.push(call("print_list_head", [&*number.to_string(), path]));
+            }
+        }
         let mut facts = Facts::parse(&self.read(member, &calls.join("\n"))?, &member.needed_files);
         self.add_configuration(&mut facts)?;
         // A machine that looks empty may hold another cluster's data at another path.

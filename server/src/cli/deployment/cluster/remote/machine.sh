@@ -165,6 +165,11 @@ print_needed_file() { # NUMBER FILE
   echo "needed_file $1 $(sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$2" 2> /dev/null | head -c 16384 | base64 | tr -d '\n')"
 }
 
+# Prints the beginning of a revocation list, which has the time of its issue. The whole list can have many megabytes.
+print_list_head() { # NUMBER FILE
+  echo "list_head $1 $(head -c 2048 "$2" 2> /dev/null | base64 | tr -d '\n')"
+}
+
 # Prints the file FILE of the member's directory, unless it is a link to a file outside of that.
 print_own_file() { # NUMBER FILE
   case $(readlink -f "$CONFIG/$2") in "$(readlink -f $CONFIG)"/*) [ ! -f "$CONFIG/$2" ] || encoded "$1" "$CONFIG/$2" ;; esac

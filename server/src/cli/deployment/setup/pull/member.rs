@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::pem::PemObject;
+
 use super::source::{Installation, Source, newest};
 use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::cli::deployment::setup::environment::{self, CLUSTER_STATE, NOT_INHERITED};
-use crate::cli::deployment::setup::members::OWN_FILES;
+use crate::cli::deployment::setup::members::{KEY_PAIRS, OWN_FILES};
+use crate::cli::deployment::setup::revocation::Revoked;
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
 use crate::cli::deployment::setup::settings::{self, Files, Sources, UNIT_SETTINGS, Unit, delivered_path};
 use crate::cli::deployment::setup::trust_log::{self, Change, Log};
@@ -20,7 +24,8 @@ pub(super) const BUNDLES: [&str; 2] = ["peer-ca.crt", "client-ca.crt"];
 pub(super) const ANY_ROTATION: Change<'static> = Change::Rotation { ca: "", stage: "" };
 
 /// Plans the subdirectory of the member `name`, from its `machine` if that was read, and else from the
-/// directory's copy `former`. `members_before_pull` are the directory's copies of all members.
+/// directory's copy `former`. `members_before_pull` are the directory's copies of all members. Returns a
+/// note if the machine has damaged files.
 pub(super) fn plan(
     directory: &mut Directory,
     name: &str,
@@ -28,7 +33,7 @@ pub(super) fn plan(
     former: Option<&Source>,
     members_before_pull: &BTreeMap<String, Source>,
     machines: &[Installation],
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<String>> {
     let base = machine
         .map(|machine| &machine.source)
         .or(former)
@@ -36,6 +41,8 @@ pub(super) fn plan(
     let mut files = base.files.clone();
     files.remove(clients::FILE);
     let mut log = base.log.clone();
+    let damaged_files =
+        former.map_or_else(Vec::new, |former| keep_usable_tls_files(&mut files, base, former));
     if machine.is_none() {
         follow_other_members(&mut files, members_before_pull, machines)?;
     }
@@ -70,7 +77,42 @@ pub(super) fn plan(
     if machine.is_some() {
         plan_unit_settings(directory, name, base);
     }
-    Ok(())
+    Ok((!damaged_files.is_empty()).then(|| {
+        format!(
+            "These files are damaged on the host of {name}, so the cluster directory keeps its own copies: {}.",
+            damaged_files.join(", ")
+        )
+    }))
+}
+
+/// Keeps each certificate, bundle, list or key of the cluster directory's copy `former` that is damaged in
+/// `base`, and returns their names. Every command reads these files for all members, so one damaged file from
+/// a failed host would block the recovery of the others.
+fn keep_usable_tls_files(files: &mut Files, base: &Source, former: &Source) -> Vec<String> {
+    let is_usable = |contents: &[u8]| {
+        Certificate::first_in(contents).is_some()
+            || PrivateKeyDer::from_pem_slice(contents).is_ok()
+            || Revoked::parse(contents).is_some()
+    };
+    let is_damaged = |file: &&String| {
+        is_usable(&former.files[*file]) && base.files.get(*file).is_some_and(|contents| !is_usable(contents))
+    };
+    let damaged_files: Vec<_> = former.files.keys().filter(is_damaged).cloned().collect();
+    let mut kept_files = damaged_files.clone();
+    // A certificate works only with its own key, which may have changed on the host.
+    for (certificate, key) in KEY_PAIRS {
+        let file_of = |variable: &str| delivered_path(Path::new(base.settings.get(variable)?));
+        let pair: Vec<_> = [certificate, key].into_iter().filter_map(file_of).collect();
+        if pair.iter().any(|file| damaged_files.contains(file)) {
+            kept_files.extend(pair);
+        }
+    }
+    files.extend(
+        kept_files
+            .iter()
+            .filter_map(|file| Some((file.clone(), former.files.get(file)?.clone()))),
+    );
+    damaged_files
 }
 
 /// Gives the `files` of a member whose machine was not read each change that all other members have had. This

@@ -75,7 +75,14 @@ pub(crate) fn plan(
         match (machine_of(name), former) {
             (None, None) => members_without_files.push(name),
             (machine, former) => {
-                member::plan(directory, name, machine, former, &members_before_pull, machines)?
+                notes.extend(member::plan(
+                    directory,
+                    name,
+                    machine,
+                    former,
+                    &members_before_pull,
+                    machines,
+                )?);
             }
         }
     }

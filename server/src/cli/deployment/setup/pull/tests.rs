@@ -194,6 +194,19 @@ fn an_old_copy_gets_every_change_although_one_machine_has_missed_them_and_anothe
 }
 
 #[test]
+fn a_damaged_file_of_a_host_replaces_no_usable_one() {
+    let copy = Copy::new();
+    for file in ["peer.crt", "server.key", "client-ca.crt"] {
+        let mut machines = [1, 2, 3].map(|number| copy.machine(number));
+        machines[2].source.files.insert(file.to_owned(), Vec::new());
+        let update = copy.pull(&machines);
+        assert_eq!(update.changed_paths, [""; 0]);
+        let notes = update.notes.concat();
+        assert!(notes.contains("host of m3") && notes.contains(file), "{notes}");
+    }
+}
+
+#[test]
 fn an_edit_that_is_replaced_is_named() {
     let copy = Copy::new();
     let machines = [1, 2, 3].map(|number| copy.machine(number));
