@@ -9,6 +9,7 @@
 //! The loop does not replay the plan. It decides each step from a new observation, so it reacts to a member
 //! that fails in the meantime.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::time::Duration;
@@ -36,6 +37,8 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(15);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often in a row a step may succeed without effect.
 const REPETITIONS_MAX: usize = 3;
+/// How often a run may deploy to one machine.
+const DELIVERIES_MAX: usize = 10;
 
 /// Whether a run may change anything.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -366,15 +369,11 @@ impl Run {
         let step_error =
             |cause: &str| anyhow!("{cause}. Correct the cause, and run the command again").into();
         match self.cluster.act(step, world, &mut self.run_state) {
-            // Without this limit, a machine that undoes each change would keep the run going forever.
-            Ok(_) if last_decision.successes == REPETITIONS_MAX => Err(step_error(&format!(
+            Ok(_) if !last_decision.record_success(step) => Err(step_error(&format!(
                 "this step has no effect: {}",
                 description.unwrap_or(format!("{step:?}")).trim_end_matches('.')
             ))),
-            Ok(lines) => {
-                last_decision.successes += 1;
-                lines.iter().try_for_each(|line| tell(&format!("    {line}")))
-            }
+            Ok(lines) => lines.iter().try_for_each(|line| tell(&format!("    {line}"))),
             Err(StepError::NotYet(_)) if self.cluster.now() < last_decision.since + REFUSAL_TIMEOUT => {
                 pause();
                 Ok(())
@@ -422,6 +421,8 @@ struct LastDecision {
     reported_at: Duration,
     /// How often its step has succeeded.
     successes: usize,
+    /// How often the run has deployed to each machine, under this decision and all earlier ones.
+    deliveries: BTreeMap<usize, usize>,
 }
 
 impl LastDecision {
@@ -434,9 +435,21 @@ impl LastDecision {
                 since: now,
                 reported_at: now,
                 successes: 0,
+                deliveries: std::mem::take(&mut self.deliveries),
             };
         }
         is_new
+    }
+
+    /// Counts a success of `step`, and returns whether the run may go on. Without a limit, a machine that
+    /// undoes each change would keep the run going forever. Two such machines take turns, so counting only
+    /// the repetitions in a row is not enough.
+    fn record_success(&mut self, step: &Step) -> bool {
+        self.successes += 1;
+        if let Step::Deliver(machine) = step {
+            *self.deliveries.entry(*machine).or_default() += 1;
+        }
+        self.successes <= REPETITIONS_MAX && self.deliveries.values().all(|count| *count <= DELIVERIES_MAX)
     }
 
     fn is_reminder_due(&mut self, now: Duration) -> bool {
@@ -474,5 +487,28 @@ pub(super) fn ask() -> Result<(), CommandError> {
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(anyhow!("nothing was changed").into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of 100 deliveries, which go to `machines` in turn, a run takes before it gives up.
+    fn deliveries_in_turn(machines: usize) -> usize {
+        let mut last_decision = LastDecision::default();
+        let goes_on = |step: &Step| {
+            last_decision.observe(&Next::Do(step.clone()), Duration::ZERO);
+            last_decision.record_success(step)
+        };
+        let steps = (0..100).map(|number| Step::Deliver(number % machines));
+        steps.take_while(goes_on).count()
+    }
+
+    #[test]
+    fn a_run_ends_if_machines_keep_undoing_its_deliveries() {
+        assert_eq!(deliveries_in_turn(1), REPETITIONS_MAX);
+        assert_eq!(deliveries_in_turn(2), 2 * DELIVERIES_MAX);
+        assert_eq!(deliveries_in_turn(20), 100);
     }
 }
