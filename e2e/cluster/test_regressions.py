@@ -241,6 +241,7 @@ def test_wal_dump_prints_the_summary_that_recover_reads(scratch):
 @pytest.mark.release
 def test_a_damaged_certificate_on_a_lost_host_blocks_no_recovery_after_a_pull(lab):
     site = Site(lab, 3, 3)
+    site.run(APPLY)
     site.put("first")
     for host in site.hosts[1:]:
         host.lose_disk()
