@@ -189,12 +189,14 @@ struct WriteState {
     /// The used bytes of the newest durable commit and their overhead, once they have been read from redb's
     /// allocator.
     pages: Option<(u64, u64)>,
+    /// What the last check of the room for a rewrite has measured.
+    copy_size: Option<room::CopySize>,
     engine: Arc<Engine>,
 }
 
 impl WriteState {
     fn summary(&self) -> Summary {
-        let Ledger { counts, encoder } = &self.ledger;
+        let Ledger { counts, encoder, .. } = &self.ledger;
         let disk_bytes = self.engine.file.disk_bytes().unwrap_or(counts.stored_bytes());
         let (used_bytes, overhead_bytes) = self
             .pages
@@ -283,10 +285,7 @@ impl Tables {
             disk.encoding(),
         );
         let stored = ReadTxn::newest(&engine, Arc::new(Decoder::of_state(encoding.keys.clone())))?;
-        let ledger = Ledger {
-            counts: stored.state()?.1,
-            encoder: Encoder::load(&encoding, &stored)?,
-        };
+        let ledger = Ledger::new(stored.state()?.1, Encoder::load(&encoding, &stored)?);
         let opened = Self::over(disk, engine, ledger, cache_bytes)?;
         let bulk = BulkReader::of(&opened.writer.lock().engine.file, cache_bytes)?;
         opened.publish(&opened.writer.lock(), bulk.map(Arc::new), true)?;
@@ -333,10 +332,7 @@ impl Tables {
         cache_bytes: usize,
     ) -> Result<Self, Fault> {
         let engine = Engine::create(&*disk, path, cache_bytes)?;
-        let mut ledger = Ledger {
-            counts: Counts::default(),
-            encoder: Encoder::new(&disk.encoding()),
-        };
+        let mut ledger = Ledger::new(Counts::default(), Encoder::new(&disk.encoding()));
         write_batch(
             &engine,
             &WriteBatch::default(),
@@ -360,6 +356,7 @@ impl Tables {
             is_durable: false,
             free_space: FreeSpace::default(),
             pages: None,
+            copy_size: None,
             engine,
         };
         Ok(Self {

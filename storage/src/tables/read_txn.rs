@@ -1,7 +1,7 @@
 //! [`ReadTxn`]: a read transaction, which sees the tables as of one commit and verifies the records that it
 //! returns.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -249,11 +249,33 @@ impl ReadTxn {
         })
     }
 
-    /// Calls `visit` with the value of each row, unverified and without its overflow pages.
-    pub(super) fn for_each_row_value(&self, mut visit: impl FnMut(&[u8])) -> Result<(), Fault> {
+    /// Calls `visit` with the value of each row from `from` on, until it breaks. The value is not verified,
+    /// and lacks the row's overflow pages.
+    pub(super) fn for_each_row_value(
+        &self,
+        from: Revision,
+        mut visit: impl FnMut(Revision, &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), Fault> {
+        let mut rest = Bound::Included(from.to_bytes());
+        if let Some(bulk) = &self.bulk {
+            let mut scan = BulkScan::new(bulk, from);
+            while let Some((key, value)) = scan.next_value()? {
+                if visit(Revision::from_bytes(key), value).is_break() {
+                    return Ok(());
+                }
+                rest = Bound::Excluded(key);
+            }
+        }
         let mut scan = || -> Result<(), redb::StorageError> {
-            for entry in self.revisions.range_owned::<RevisionKey>(..)? {
-                visit(entry?.1.value());
+            let rest = (rest.as_ref(), Bound::Unbounded);
+            for entry in self
+                .revisions
+                .range_owned::<&[u8; Revision::ENCODED_BYTES]>(rest)?
+            {
+                let (key, value) = entry?;
+                if visit(Revision::from_bytes(*key.value()), value.value()).is_break() {
+                    break;
+                }
             }
             Ok(())
         };

@@ -10,6 +10,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::room::RoomCheck;
 use super::{LeaseCheckpoints, Replaced, Tables, WriteBatch, install, temporary_beside};
 use crate::error::Fault;
 use crate::fail_point;
@@ -41,7 +42,9 @@ pub(crate) enum RewriteError {
 pub(crate) struct Rewrite {
     source: Arc<Tables>,
     temporary: PathBuf,
-    /// `None` once it is closed.
+    /// The check of the free space, while it is in progress. It precedes the copy.
+    room_check: Option<RoomCheck>,
+    /// `None` during the check of the free space, and once the copy is closed.
     copy: Option<Tables>,
     /// The first revision that has not been copied.
     next: Revision,
@@ -53,27 +56,37 @@ pub(crate) struct Rewrite {
 }
 
 impl Rewrite {
-    /// Starts a copy of `source`.
+    /// Starts a rewrite of `source`. If free space is scarce, the first steps only measure the rows.
     ///
     /// # Errors
-    /// The disk has too little room, or the file cannot be created. `source` is not affected.
+    /// The disk is known to have too little room, or the file cannot be created. `source` is not affected.
     pub(crate) fn begin(source: Arc<Tables>) -> Result<Self, Fault> {
-        source.check_room_to_copy(source.encoding_state().compresses)?;
         let mut rewrite = Self {
             temporary: temporary_beside(&*source.disk, source.path()),
+            room_check: source.begin_room_check()?,
             source,
             copy: None,
             next: Revision::default(),
             deletes: Vec::new(),
-            // The first step has enough rows to train a dictionary, so none is stored without it.
-            owed_bytes: 3 * STEP_BYTES,
+            owed_bytes: 0,
             unsynced_bytes: 0,
         };
-        rewrite.copy = Some(Tables::create(
-            Arc::clone(&rewrite.source.disk),
-            &rewrite.temporary,
-        )?);
+        if rewrite.room_check.is_none() {
+            rewrite.create_copy()?;
+        }
         Ok(rewrite)
+    }
+
+    fn create_copy(&mut self) -> Result<(), Fault> {
+        self.copy = Some(Tables::create(Arc::clone(&self.source.disk), &self.temporary)?);
+        // The first step has enough rows to train a dictionary, so none is stored without it.
+        self.owed_bytes = 3 * STEP_BYTES;
+        Ok(())
+    }
+
+    /// Whether the copy exists, and so takes disk space.
+    pub(crate) fn has_copy(&self) -> bool {
+        self.copy.is_some()
     }
 
     /// Whether this is a copy of `tables`.
@@ -96,8 +109,17 @@ impl Rewrite {
     /// The source must not be written meanwhile.
     pub(crate) fn step(&mut self) -> Result<Option<Replaced>, RewriteError> {
         use RewriteError::{Abandoned, Fatal};
+        let budget = STEP_BYTES.saturating_add(self.owed_bytes).min(STEP_BYTES_MAX);
+        self.owed_bytes -= budget - STEP_BYTES;
+        if let Some(check) = &mut self.room_check {
+            if check.step(&self.source, budget).map_err(Abandoned)? {
+                self.room_check = None;
+                self.create_copy().map_err(Abandoned)?;
+            }
+            return Ok(None);
+        }
         self.source.check_room(0).map_err(Abandoned)?;
-        let (batch, checkpoints, is_last) = self.read().map_err(Fatal)?;
+        let (batch, checkpoints, is_last) = self.read(budget).map_err(Fatal)?;
         let is_durable = is_last || self.unsynced_bytes >= UNSYNCED_BYTES_MAX;
         if is_durable {
             self.unsynced_bytes = 0;
@@ -128,15 +150,13 @@ impl Rewrite {
             .map_err(Fatal)
     }
 
-    /// Returns the next write of the copy, and whether it is the last.
-    fn read(&mut self) -> Result<(WriteBatch, LeaseCheckpoints, bool), Fault> {
+    /// Returns the next write of the copy, with about `budget` bytes of rows, and whether it is the last.
+    fn read(&mut self, budget: usize) -> Result<(WriteBatch, LeaseCheckpoints, bool), Fault> {
         let mut batch = WriteBatch {
             deletes: std::mem::take(&mut self.deletes),
             meta: self.source.meta()?,
             ..WriteBatch::default()
         };
-        let budget = STEP_BYTES.saturating_add(self.owed_bytes).min(STEP_BYTES_MAX);
-        self.owed_bytes -= budget - STEP_BYTES;
         let (mut rows, mut bytes) = (self.source.newest().rows(self.next)?, 0);
         while let Some((revision, row)) = rows.next()? {
             if bytes >= budget {
@@ -160,3 +180,6 @@ impl Drop for Rewrite {
         let _ = self.source.disk.remove(&self.temporary);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -25,9 +25,19 @@ const SCANNED_GAP_BYTES_MAX: usize = 2048;
 pub(super) struct Ledger {
     pub counts: Counts,
     pub encoder: Encoder,
+    /// The rows that have been deleted since the file was opened.
+    pub deleted: Counts,
 }
 
 impl Ledger {
+    pub(super) fn new(counts: Counts, encoder: Encoder) -> Self {
+        Self {
+            counts,
+            encoder,
+            deleted: Counts::default(),
+        }
+    }
+
     fn row_added(&mut self, value: &[u8]) {
         self.counts.row_added(value);
         self.encoder.count(value, 1);
@@ -35,6 +45,7 @@ impl Ledger {
 
     fn row_removed(&mut self, value: &[u8]) {
         self.counts.row_removed(value);
+        self.deleted.row_added(value);
         self.encoder.count(value, -1);
     }
 }

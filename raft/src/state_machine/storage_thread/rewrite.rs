@@ -121,7 +121,7 @@ impl Rewrites {
         }
         shared
             .is_rewriting
-            .store(self.is_running() || is_shrinking, Ordering::Relaxed);
+            .store(checkpointer.has_rewrite_copy() || is_shrinking, Ordering::Relaxed);
         let pause = if is_awaited && self.is_running() {
             Some(Duration::ZERO)
         } else if is_shrinking {

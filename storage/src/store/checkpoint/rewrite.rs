@@ -52,6 +52,12 @@ impl Checkpointer {
         }
     }
 
+    /// Whether a rewrite has created its copy. A rewrite that still checks the free space has not.
+    #[doc(hidden)]
+    pub fn has_rewrite_copy(&self) -> bool {
+        self.rewrite.as_ref().is_some_and(Rewrite::has_copy)
+    }
+
     /// Abandons the rewrite in progress, if there is one, and removes its file.
     pub fn cancel_rewrite(&mut self) {
         self.rewrite = None;

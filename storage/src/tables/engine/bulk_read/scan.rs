@@ -45,6 +45,14 @@ impl BulkScan {
         Ok(self.rows.peek()?.and_then(row::size_of_row))
     }
 
+    /// Returns the key and the table value of the next row, without reading its overflow pages. A scan that
+    /// uses this method cannot also use [`BulkScan::next`].
+    pub(in crate::tables) fn next_value(
+        &mut self,
+    ) -> Result<Option<KeyAndValue<'_, { Revision::ENCODED_BYTES }>>, Fault> {
+        self.rows.next()
+    }
+
     /// Returns the next row, after verifying it. It must not be called again after it has returned `None`.
     pub(in crate::tables) fn next(&mut self) -> Result<Option<(Revision, Stored<'_>)>, Fault> {
         let Some((key, value)) = self.rows.next()? else {

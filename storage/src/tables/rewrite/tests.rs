@@ -1,0 +1,148 @@
+//! Tests of how much work one step of a rewrite does. They count bytes and rows instead of measuring time.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::*;
+use crate::disk::{Disk, DiskFile, DiskSpace};
+use crate::tables::Row;
+use crate::testing::FaultyDisk;
+
+const ROWS: u64 = 2000;
+const ROW_BYTES: usize = 1000;
+
+/// Free space that is too little for a copy of [`ROWS`] rows, and enough for a copy of half of them.
+const SCARCE_BYTES: u64 = 2600 * 1024;
+
+/// Free space that is enough for the copy, which only a measurement can show.
+const TIGHT_BYTES: u64 = 4 * 1024 * 1024;
+
+/// A disk that reports the free space which the test has chosen, and keeps no reserve.
+struct Volume {
+    disk: Arc<dyn Disk>,
+    free_bytes: AtomicU64,
+}
+
+impl Disk for Volume {
+    fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.open(path, create)
+    }
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        self.disk.list(directory)
+    }
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.rename(from, to)
+    }
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.disk.remove(path)
+    }
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
+        self.disk.create_directory(path)
+    }
+    fn sync_directory(&self, directory: &Path) -> io::Result<()> {
+        self.disk.sync_directory(directory)
+    }
+    fn exists(&self, path: &Path) -> bool {
+        self.disk.exists(path)
+    }
+    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
+        Ok(DiskSpace::new(self.free_bytes.load(Ordering::Relaxed), 0))
+    }
+}
+
+/// Returns a database of [`ROWS`] rows in `directory`, with a cache that holds few of them.
+fn filled(disk: impl Disk, directory: &Path, free_bytes: u64) -> (Arc<Volume>, Arc<Tables>) {
+    disk.create_directory(directory).unwrap();
+    let volume = Arc::new(Volume {
+        disk: Arc::new(disk),
+        free_bytes: free_bytes.into(),
+    });
+    let tables = Tables::open(volume.clone(), &directory.join("db"), 64 * 1024).unwrap();
+    tables.write(&rows(0..ROWS), true).unwrap();
+    (volume, Arc::new(tables))
+}
+
+fn revision(number: u64) -> Revision {
+    Revision::new(number + 2, 0)
+}
+
+fn rows(numbers: Range<u64>) -> WriteBatch {
+    let row = Arc::new(Row {
+        kv: vec![7; ROW_BYTES].into(),
+        ..Row::default()
+    });
+    WriteBatch {
+        rows: numbers
+            .map(|number| (revision(number), Arc::clone(&row)))
+            .collect(),
+        ..WriteBatch::default()
+    }
+}
+
+fn deletions(numbers: Range<u64>) -> WriteBatch {
+    WriteBatch {
+        deletes: numbers.map(revision).collect(),
+        ..WriteBatch::default()
+    }
+}
+
+/// Runs a whole rewrite. Returns why it was refused or abandoned, if it was.
+fn attempt(tables: &Arc<Tables>) -> Result<(), Fault> {
+    let mut rewrite = Rewrite::begin(Arc::clone(tables))?;
+    loop {
+        match rewrite.step() {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => {}
+            Err(RewriteError::Abandoned(fault)) => return Err(fault),
+            Err(RewriteError::Fatal(fault)) => panic!("{fault}"),
+        }
+    }
+}
+
+#[test]
+fn no_step_of_the_room_check_reads_much_of_the_database() {
+    // A deletion that is not durable makes the check read through redb instead of in bulk.
+    for is_durable in [true, false] {
+        let disk = FaultyDisk::new();
+        let (_, tables) = filled(disk.clone(), Path::new("/d"), TIGHT_BYTES);
+        tables.write(&deletions(0..1), is_durable).unwrap();
+        let (before, mut reads) = (disk.bytes_read(), Vec::new());
+        let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+        reads.push(disk.bytes_read() - before);
+        while !rewrite.has_copy() {
+            let before = disk.bytes_read();
+            assert!(rewrite.step().ok().unwrap().is_none());
+            reads.push(disk.bytes_read() - before);
+        }
+        let row_bytes = tables.contents().row_bytes;
+        assert!(reads.iter().sum::<u64>() > row_bytes / 2, "{reads:?}");
+        assert!(reads.iter().all(|bytes| *bytes < row_bytes / 10), "{reads:?}");
+        while rewrite.step().ok().unwrap().is_none() {}
+        assert_eq!(tables.contents().rows, ROWS - 1);
+    }
+}
+
+#[test]
+fn a_refused_rewrite_reads_no_row_again_until_space_is_freed_or_rows_are_deleted() {
+    for deletes in [false, true] {
+        let disk = FaultyDisk::new();
+        let (volume, tables) = filled(disk.clone(), Path::new("/d"), SCARCE_BYTES);
+        let refusal = attempt(&tables).unwrap_err().to_string();
+        assert!(refusal.contains("a rewrite needs 4 MiB"), "{refusal}");
+        tables.write(&rows(ROWS..ROWS + 10), true).unwrap();
+        tables.write(&deletions(0..10), true).unwrap();
+        let before = disk.bytes_read();
+        let refusal = attempt(&tables).unwrap_err().to_string();
+        assert!(refusal.contains("a rewrite needs"), "{refusal}");
+        assert!(disk.bytes_read() - before < 32 * 1024);
+
+        if deletes {
+            tables.write(&deletions(0..ROWS / 2), true).unwrap();
+        } else {
+            volume.free_bytes.store(TIGHT_BYTES, Ordering::Relaxed);
+        }
+        attempt(&tables).unwrap();
+    }
+}
