@@ -1,7 +1,7 @@
 //! [`ReadTxn`]: a read transaction, which sees the tables as of one commit and verifies the records that it
 //! returns.
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -284,16 +284,23 @@ impl ReadTxn {
 
     /// All leases, by id. Fails like [`ReadTxn::rows`].
     pub(crate) fn leases(self: &Arc<Self>) -> Result<Leases, Fault> {
-        let expected = self.state()?.1.leases;
+        Ok(Leases {
+            expected: Some(self.state()?.1.leases),
+            ..self.leases_in(i64::MIN..=i64::MAX)?
+        })
+    }
+
+    /// The leases with these `ids`, by id. Such a scan cannot detect a missing lease.
+    pub(super) fn leases_in(self: &Arc<Self>, ids: RangeInclusive<i64>) -> Result<Leases, Fault> {
         let range = self
             .leases
-            .range_owned::<i64>(..)
+            .range_owned::<i64>(ids)
             .map_err(|error| fault(&self.file, error))?;
         Ok(Leases {
             tables: self.clone(),
             range,
             found: 0,
-            expected,
+            expected: None,
         })
     }
 
@@ -413,14 +420,16 @@ pub(crate) struct Leases {
     range: OwnedRange<i64, &'static [u8]>,
     tables: Arc<ReadTxn>,
     found: u64,
-    expected: u64,
+    /// The number of leases that the scan must find, if it covers the whole table.
+    expected: Option<u64>,
 }
 
 impl Leases {
     /// The next lease and its checkpoint; none behind the last one.
     pub(crate) fn next(&mut self) -> Result<Option<(LeaseRow, Option<i64>)>, Fault> {
         let Some(entry) = self.range.next() else {
-            self.tables.check_count("leases", self.found, self.expected)?;
+            self.tables
+                .check_count("leases", self.found, self.expected.unwrap_or(self.found))?;
             return Ok(None);
         };
         let (id, value) = entry.map_err(|error| fault(&self.tables.file, error))?;

@@ -4,9 +4,11 @@
 //! defragments, converts between formats, and changes keys without leaving old data in free pages.
 //!
 //! Rows are only appended and deleted. The copy follows in revision order, repeats the deletions, and is
-//! complete when it reaches the last row. Until the rename it is a temporary file, so a crash loses only the
+//! complete when it reaches the last row. Leases are copied in the order of their ids, and again if they
+//! change afterwards. Until the rename it is a temporary file, so a crash loses only the
 //! progress.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -22,6 +24,9 @@ const STEP_BYTES: usize = if cfg!(test) { 16 * 1024 } else { 1024 * 1024 };
 
 /// Most bytes of rows in one step.
 const STEP_BYTES_MAX: usize = 32 * STEP_BYTES;
+
+/// Leases that a step copies, beside those that have changed since the last step.
+const STEP_LEASES: usize = if cfg!(test) { 16 } else { 4096 };
 
 /// Bytes that a row counts beyond its record, so that a step of tiny rows takes no longer than others.
 const ROW_COST_BYTES: usize = 256;
@@ -50,6 +55,10 @@ pub(crate) struct Rewrite {
     next: Revision,
     /// Copied rows that the source has deleted since the last step.
     deletes: Vec<Revision>,
+    /// The lowest id of the leases that have not been copied; `None` once all have been.
+    next_lease: Option<i64>,
+    /// The ids below `next_lease` whose lease the source has granted, changed or revoked since the last step.
+    changed_leases: BTreeSet<i64>,
     /// Bytes by which the source's growth lengthens the next steps.
     owed_bytes: usize,
     unsynced_bytes: usize,
@@ -68,6 +77,8 @@ impl Rewrite {
             copy: None,
             next: Revision::default(),
             deletes: Vec::new(),
+            next_lease: Some(i64::MIN),
+            changed_leases: BTreeSet::new(),
             owed_bytes: 0,
             unsynced_bytes: 0,
         };
@@ -101,6 +112,10 @@ impl Rewrite {
             self.deletes
                 .extend(batch.deletes.iter().filter(|revision| **revision < self.next));
         }
+        let granted = batch.leases_put.iter().map(|lease| lease.id);
+        let changed = granted.chain(batch.leases_removed.iter().copied());
+        let is_copied = |id: &i64| self.next_lease.is_none_or(|next| *id < next);
+        self.changed_leases.extend(changed.filter(is_copied));
         let bytes = batch.rows.iter().map(|(_, row)| row.kv.len() + ROW_COST_BYTES);
         self.owed_bytes = self.owed_bytes.saturating_add(2 * bytes.sum::<usize>());
     }
@@ -132,10 +147,15 @@ impl Rewrite {
             copy.start_write_back();
             return Ok(None);
         }
-        let (copied, expected) = (copy.contents().rows, self.source.contents().rows);
-        if copied != expected {
-            let what = format!("found {copied} rows, expected {expected}");
-            return Err(Fatal(Fault::damaged(self.source.path(), 0, what)));
+        let (copied, source) = (copy.contents(), self.source.contents());
+        for (name, found, expected) in [
+            ("rows", copied.rows, source.rows),
+            ("leases", copied.leases, source.leases),
+        ] {
+            if found != expected {
+                let what = format!("found {found} {name}, expected {expected}");
+                return Err(Fatal(Fault::damaged(self.source.path(), 0, what)));
+            }
         }
         self.copy
             .take()
@@ -157,19 +177,51 @@ impl Rewrite {
             meta: self.source.meta()?,
             ..WriteBatch::default()
         };
+        let has_all_rows = self.read_rows(&mut batch, budget)?;
+        let checkpoints = self.read_leases(&mut batch)?;
+        Ok((batch, checkpoints, has_all_rows && self.next_lease.is_none()))
+    }
+
+    /// Adds about `budget` bytes of the next rows to `batch`. Returns whether those are the last rows.
+    fn read_rows(&mut self, batch: &mut WriteBatch, budget: usize) -> Result<bool, Fault> {
         let (mut rows, mut bytes) = (self.source.newest().rows(self.next)?, 0);
         while let Some((revision, row)) = rows.next()? {
             if bytes >= budget {
-                self.next = revision;
-                self.unsynced_bytes += bytes;
-                return Ok((batch, LeaseCheckpoints::new(), false));
+                return Ok(false);
             }
-            bytes += row.kv.len() + ROW_COST_BYTES;
+            let row_bytes = row.kv.len() + ROW_COST_BYTES;
+            bytes += row_bytes;
+            self.unsynced_bytes += row_bytes;
+            self.next = Revision::new(revision.main, revision.sub + 1);
             batch.rows.push((revision, Arc::new(row)));
         }
-        let checkpoints;
-        (batch.leases_put, checkpoints) = self.source.leases_and_checkpoints()?;
-        Ok((batch, checkpoints, true))
+        Ok(true)
+    }
+
+    /// Adds the changed leases and the next [`STEP_LEASES`] leases to `batch`, and returns their checkpoints.
+    fn read_leases(&mut self, batch: &mut WriteBatch) -> Result<LeaseCheckpoints, Fault> {
+        let (source, mut found) = (self.source.newest(), Vec::new());
+        for id in std::mem::take(&mut self.changed_leases) {
+            match source.leases_in(id..=id)?.next()? {
+                Some(lease) => found.push(lease),
+                None => batch.leases_removed.push(id),
+            }
+        }
+        if let Some(first) = self.next_lease.take() {
+            let (mut leases, end) = (source.leases_in(first..=i64::MAX)?, found.len() + STEP_LEASES);
+            while let Some((lease, remaining)) = leases.next()? {
+                if found.len() == end {
+                    self.next_lease = Some(lease.id);
+                    break;
+                }
+                found.push((lease, remaining));
+            }
+        }
+        batch.leases_put = found.iter().map(|(lease, _)| *lease).collect();
+        let checkpoints = found
+            .iter()
+            .filter_map(|(lease, remaining)| Some((lease.id, (*remaining)?)));
+        Ok(checkpoints.collect())
     }
 }
 

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::disk::{Disk, DiskFile, DiskSpace};
-use crate::tables::Row;
-use crate::testing::FaultyDisk;
+use crate::tables::{LeaseRow, Row};
+use crate::testing::{FaultyDisk, Random};
 
 const ROWS: u64 = 2000;
 const ROW_BYTES: usize = 1000;
@@ -145,4 +145,35 @@ fn a_refused_rewrite_reads_no_row_again_until_space_is_freed_or_rows_are_deleted
         }
         attempt(&tables).unwrap();
     }
+}
+
+#[test]
+fn leases_are_copied_in_steps_and_follow_their_changes() {
+    const LEASES: i64 = 400;
+    let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), u64::MAX);
+    let mut batch = deletions(1..ROWS);
+    let ids = (-LEASES / 2..LEASES / 2).chain([i64::MIN, i64::MAX]);
+    batch.leases_put = ids.map(|id| LeaseRow { id, ttl: 60 }).collect();
+    tables.write_with(&batch, &[(-1, 5)].into(), true).unwrap();
+    let (mut rewrite, mut random) = (Rewrite::begin(Arc::clone(&tables)).unwrap(), Random::new(1));
+    let (mut copied, mut expected) = (0, tables.leases_and_checkpoints().unwrap());
+    for step in 0.. {
+        if rewrite.step().ok().unwrap().is_some() {
+            assert!(step >= LEASES as u64 / STEP_LEASES as u64 - 5, "{step} steps");
+            break;
+        }
+        let before = std::mem::replace(&mut copied, rewrite.copy.as_ref().unwrap().contents().leases);
+        assert!(copied <= before + STEP_LEASES as u64 + 2);
+        // The rows are complete long before the leases, and must still follow the source.
+        let mut batch = rows(ROWS + step..ROWS + step + 1);
+        batch.deletes = vec![revision(ROWS + step - 1)];
+        let [granted, renewed, revoked] = [(); 3].map(|()| random.below(2 * LEASES as u64) as i64 - LEASES);
+        batch.leases_put = [granted, renewed].map(|id| LeaseRow { id, ttl: 90 }).into();
+        batch.leases_removed = vec![revoked];
+        tables.write_with(&batch, &[(renewed, 7)].into(), false).unwrap();
+        rewrite.follow(&batch);
+        expected = tables.leases_and_checkpoints().unwrap();
+    }
+    assert_eq!(tables.leases_and_checkpoints().unwrap(), expected);
+    assert_eq!(tables.contents().rows, 2);
 }
