@@ -61,6 +61,8 @@ pub(crate) struct Rewrite {
     changed_leases: BTreeSet<i64>,
     /// Bytes by which the source's growth lengthens the next steps.
     owed_bytes: usize,
+    /// Bytes of rows to copy before the source's next write, so that the copy gains on the source.
+    lag_bytes: usize,
     unsynced_bytes: usize,
 }
 
@@ -80,6 +82,7 @@ impl Rewrite {
             next_lease: Some(i64::MIN),
             changed_leases: BTreeSet::new(),
             owed_bytes: 0,
+            lag_bytes: 0,
             unsynced_bytes: 0,
         };
         if rewrite.room_check.is_none() {
@@ -117,7 +120,18 @@ impl Rewrite {
         let is_copied = |id: &i64| self.next_lease.is_none_or(|next| *id < next);
         self.changed_leases.extend(changed.filter(is_copied));
         let bytes = batch.rows.iter().map(|(_, row)| row.kv.len() + ROW_COST_BYTES);
-        self.owed_bytes = self.owed_bytes.saturating_add(2 * bytes.sum::<usize>());
+        let bytes: usize = bytes.sum();
+        self.owed_bytes = self.owed_bytes.saturating_add(2 * bytes);
+        if self.has_copy() {
+            self.lag_bytes = self.lag_bytes.saturating_add(bytes + bytes / 4);
+        }
+    }
+
+    /// Whether the source has recently gained rows faster than the steps have copied them. Under a flood of
+    /// writes, one commit is larger than the largest step. The copy then ends only if further steps precede
+    /// the next commit.
+    pub(crate) fn lags(&self) -> bool {
+        self.lag_bytes > 0
     }
 
     /// Copies the next rows, and replaces the database after the last one. Returns the old file in that case.
@@ -126,6 +140,7 @@ impl Rewrite {
         use RewriteError::{Abandoned, Fatal};
         let budget = STEP_BYTES.saturating_add(self.owed_bytes).min(STEP_BYTES_MAX);
         self.owed_bytes -= budget - STEP_BYTES;
+        self.lag_bytes = self.lag_bytes.saturating_sub(budget);
         if let Some(check) = &mut self.room_check {
             if check.step(&self.source, budget).map_err(Abandoned)? {
                 self.room_check = None;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_storage::error::Fault;
-use kelson_storage::store::RewriteStep;
+use kelson_storage::store::{RewriteStep, StepEvent};
 use kelson_storage::sys::throttle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -105,7 +105,13 @@ impl Rewrites {
         // A copy waits for the space of an earlier file, without which it might be abandoned.
         let mut is_shrinking = activity.suspended(|| checkpointer.shrink_replaced_file());
         if !is_shrinking && self.is_running() && self.result.is_none() {
-            self.result = match checkpointer.rewrite_step()? {
+            let mut step = checkpointer.rewrite_step()?;
+            // The number of these steps depends on the size of the last commit, which is bounded.
+            while checkpointer.rewrite_lags() {
+                shared.observe(StepEvent::Advanced);
+                step = checkpointer.rewrite_step()?;
+            }
+            self.result = match step {
                 RewriteStep::Continues => None,
                 RewriteStep::Abandoned(fault) => Some(Err(fault.to_string())),
                 _ => Some(Ok(())),

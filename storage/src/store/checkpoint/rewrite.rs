@@ -58,6 +58,12 @@ impl Checkpointer {
         self.rewrite.as_ref().is_some_and(Rewrite::has_copy)
     }
 
+    /// Whether the rewrite needs another step before the next [`Checkpointer::step`] to gain on the writes.
+    #[doc(hidden)]
+    pub fn rewrite_lags(&self) -> bool {
+        self.rewrite.as_ref().is_some_and(Rewrite::lags)
+    }
+
     /// Abandons the rewrite in progress, if there is one, and removes its file.
     pub fn cancel_rewrite(&mut self) {
         self.rewrite = None;

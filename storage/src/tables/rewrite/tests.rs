@@ -177,3 +177,24 @@ fn leases_are_copied_in_steps_and_follow_their_changes() {
     assert_eq!(tables.leases_and_checkpoints().unwrap(), expected);
     assert_eq!(tables.contents().rows, 2);
 }
+
+#[test]
+fn the_copy_gains_on_commits_that_are_larger_than_its_largest_step() {
+    const COMMIT_ROWS: u64 = (3 * STEP_BYTES_MAX / ROW_BYTES) as u64;
+    let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), u64::MAX);
+    let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+    for commit in 0..8 {
+        let batch = rows(ROWS + commit * COMMIT_ROWS..ROWS + (commit + 1) * COMMIT_ROWS);
+        tables.write(&batch, false).unwrap();
+        rewrite.follow(&batch);
+        let mut steps = 0;
+        while rewrite.lags() {
+            if rewrite.step().ok().unwrap().is_some() {
+                return assert_eq!(tables.contents().rows, ROWS + (commit + 1) * COMMIT_ROWS);
+            }
+            steps += 1;
+        }
+        assert_eq!(steps, 5);
+    }
+    panic!("the copy has not caught up");
+}
