@@ -1,4 +1,5 @@
-//! [`Replaced`]: a database file that a rewrite has replaced, from its last reader to its last block.
+//! [`Replaced`]: a large file that has lost its name, from its last reader to its last block. It is a
+//! database that a rewrite has replaced, an abandoned copy, or an old index file.
 //!
 //! Closing a deleted file frees all its blocks and cached pages in one system call. For gigabytes that takes
 //! seconds, in which the storage thread writes nothing and other I/O on the disk can stall. So the file is
@@ -31,6 +32,11 @@ impl Replaced {
             file,
             engine: Some(engine),
         }
+    }
+
+    /// Takes over a file that no reader uses.
+    pub(crate) fn unused(file: Arc<dyn DiskFile>) -> Self {
+        Self { engine: None, file }
     }
 
     /// Whether a reader still uses the file.

@@ -185,6 +185,14 @@ impl Rewrite {
             .map_err(Fatal)
     }
 
+    /// Removes the name of the copy after a failed step, and returns the file so that the caller can free it
+    /// in steps. Dropping the rewrite instead would free all of its blocks in one system call.
+    pub(crate) fn abandon(mut self) -> Option<Replaced> {
+        let engine = Arc::clone(&self.copy.take()?.newest().engine);
+        drop(self);
+        Some(Replaced::new(engine))
+    }
+
     /// Returns the next write of the copy, with about `budget` bytes of rows, and whether it is the last.
     fn read(&mut self, budget: usize) -> Result<(WriteBatch, LeaseCheckpoints, bool), Fault> {
         let mut batch = WriteBatch {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::Checkpointer;
+use crate::disk::DiskSpace;
 use crate::error::Fault;
 use crate::tables::{Replaced, Rewrite, RewriteError};
 
@@ -18,7 +19,8 @@ pub enum RewriteStep {
     Continues,
     /// The new file has replaced the database, durably.
     Done,
-    /// The copy could not be written, and has been removed. The database is not affected.
+    /// The copy could not be written, and has been removed. Its space is freed like that of a replaced
+    /// file. The database is not affected.
     Abandoned(Fault),
 }
 
@@ -47,7 +49,10 @@ impl Checkpointer {
                 self.replaced.push(replaced);
                 Ok(RewriteStep::Done)
             }
-            Err(RewriteError::Abandoned(fault)) => Ok(RewriteStep::Abandoned(fault)),
+            Err(RewriteError::Abandoned(fault)) => {
+                self.replaced.extend(rewrite.abandon());
+                Ok(RewriteStep::Abandoned(fault))
+            }
             Err(RewriteError::Fatal(fault)) => Err(fault),
         }
     }
@@ -71,9 +76,15 @@ impl Checkpointer {
 
     /// Frees a part of a file that a rewrite has replaced and that no reader uses. Returns whether it did.
     /// Call it with pauses until it returns `false`, so that [`Checkpointer::close_replaced_files`] has
-    /// little to free.
+    /// little to free. While the disk is nearly full, one call frees as many parts as end the shortage.
     pub fn shrink_replaced_file(&mut self) -> bool {
-        self.replaced.iter_mut().any(Replaced::shrink)
+        let mut shrink = || self.replaced.iter_mut().any(Replaced::shrink);
+        let has_shrunk = shrink();
+        // A copy is abandoned when the disk is nearly full, and the next commit can be larger than one part.
+        let directory = self.shared.database.parent().unwrap_or(&self.shared.database);
+        let is_short = |space: DiskSpace| space.free_bytes < 2 * space.rewrite_reserve_bytes();
+        while has_shrunk && self.shared.disk.space(directory).is_ok_and(is_short) && shrink() {}
+        has_shrunk
     }
 
     /// Closes the files that rewrites have replaced and that no reader uses, which frees their space and can

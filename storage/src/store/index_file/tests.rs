@@ -500,3 +500,56 @@ proptest! {
         }
     }
 }
+
+/// Writes an index file of 1 MB for `database`, and calls `stepped` after each step.
+#[cfg(target_os = "linux")]
+fn write_large_file(database: &Path, mut stepped: impl FnMut()) {
+    use crate::mvcc::history::History;
+    use crate::mvcc::index::Index;
+    use crate::mvcc::live_changes::LiveChanges;
+
+    let meta = KeyMeta {
+        create: 2,
+        modified: Revision::new(2, 0),
+        version: 1,
+        lease: 0,
+        bytes: 1,
+        live: true,
+    };
+    let key = |number: u8| vec![number; 4096].into();
+    let moment = super::Moment {
+        revision: 2,
+        root: Index::bulk_load((0..=u8::MAX).map(|number| (key(number), meta))).root(),
+        live_changes: LiveChanges::new(2),
+    };
+    let disk = Arc::new(crate::disk::os::RealDisk::without_sync());
+    let mut writer = super::Writer::begin(disk, database, moment).unwrap();
+    while !writer.step(&mut |visit| visit(&History::new(3))).unwrap() {
+        stepped();
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_large_index_file_frees_its_predecessor_in_steps() {
+    use std::os::unix::fs::OpenOptionsExt;
+
+    if !crate::platform::is_linux() {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let database = scratch.path().join("db");
+    write_large_file(&database, || ());
+    // A descriptor with `O_PATH` does not count as an open file.
+    let mut options = std::fs::OpenOptions::new();
+    let old = options
+        .read(true)
+        .custom_flags(libc::O_PATH)
+        .open(path_beside(&database))
+        .unwrap();
+    let mut lengths = vec![old.metadata().unwrap().len()];
+    write_large_file(&database, || lengths.push(old.metadata().unwrap().len()));
+    lengths.dedup();
+    assert!(lengths.len() > 10, "{lengths:?}");
+    assert_eq!(path_beside(&database).metadata().unwrap().len(), lengths[0]);
+}

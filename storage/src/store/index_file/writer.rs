@@ -24,14 +24,18 @@ use crate::mvcc::history::History;
 use crate::mvcc::index::{IndexRoot, KeyMeta, common_len};
 use crate::mvcc::live_changes::LiveChanges;
 use crate::revision::Revision;
+use crate::sys::discard::discard;
 use crate::sys::throttle;
 use crate::tables::schema::fields::PutFields;
-use crate::tables::{install, temporary_beside};
+use crate::tables::{Replaced, install, temporary_beside};
 
 /// Bytes written per step. Each step starts their write-back immediately, so that the final fsync of a large
 /// file does not delay the WAL's fsyncs. A larger step would occupy a core for longer than the latency of a
 /// put. In tests a step is one or two frames.
 const STEP_BYTES: u64 = if cfg!(test) { 64 } else { 128 * 1024 };
+
+/// Size of a file from which its predecessor is freed in steps, in bytes.
+const LARGE_BYTES: u64 = if cfg!(test) { 256 * 1024 } else { 16 * 1024 * 1024 };
 
 /// History links copied per acquisition of the state lock.
 const LINKS_PER_LOCK: u64 = if cfg!(test) { 2 } else { 1024 };
@@ -74,6 +78,8 @@ enum Section {
     /// The history links, from this main revision on.
     Links(u64),
     Ended,
+    /// The file is installed, and the blocks of its predecessor are being freed.
+    Installed(Replaced),
 }
 
 /// Why the copying of links pauses.
@@ -139,8 +145,8 @@ impl Writer {
         self.revision
     }
 
-    /// Writes the next part of the file. Returns `true` once the file is complete and installed. `history`
-    /// gives brief access to the history.
+    /// Writes the next part of the file. Returns `true` once the file is installed and its predecessor is
+    /// freed. `history` gives brief access to the history.
     ///
     /// # Errors
     /// Any failed system call. The writer is then unusable, and the final name refers to either the previous
@@ -154,9 +160,21 @@ impl Writer {
                 Section::Links(from) => self.put_links(from, history)?,
                 Section::Ended => {
                     self.put_end()?;
+                    // Without an open handle, the rename would free all blocks of the old file at once.
+                    let old = (self.written >= LARGE_BYTES).then(|| self.disk.open(&self.target, false));
                     install(&*self.disk, &self.temporary, &self.target)?;
                     self.installed = true;
-                    return Ok(true);
+                    match old {
+                        Some(Ok(old)) => self.section = Section::Installed(Replaced::unused(old)),
+                        _ => return Ok(true),
+                    }
+                }
+                Section::Installed(mut old) => {
+                    if !old.shrink() {
+                        return Ok(true);
+                    }
+                    self.section = Section::Installed(old);
+                    return Ok(false);
                 }
             }
         }
@@ -222,11 +240,19 @@ impl Writer {
             None => {
                 // All entries are written, so release the snapshot. While it exists, apply must copy each
                 // index node that it shares with the snapshot before changing that node.
-                self.root = IndexRoot::default();
+                self.release_root();
                 Section::Links(0)
             }
         };
         Ok(())
+    }
+
+    /// Releases the index. That frees every node which apply has replaced since the file began, which can be
+    /// the whole tree, so another thread does it for a large index.
+    fn release_root(&mut self) {
+        let root = std::mem::take(&mut self.root);
+        let keys = usize::try_from(root.count(&[], None)).unwrap_or(usize::MAX);
+        discard(root, keys);
     }
 
     /// Writes one frame of links, from the main revision `from` on.
@@ -319,6 +345,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
+        self.release_root();
         if !self.installed {
             // If the removal fails, the next startup removes the file.
             let _ = self.disk.remove(&self.temporary);

@@ -198,3 +198,23 @@ fn the_copy_gains_on_commits_that_are_larger_than_its_largest_step() {
     }
     panic!("the copy has not caught up");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_abandoned_copy_loses_its_name_at_once_and_its_blocks_in_steps() {
+    if !crate::platform::is_linux() {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let disk = crate::disk::os::RealDisk::without_sync();
+    let (_, tables) = filled(disk, scratch.path(), u64::MAX);
+    let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+    while rewrite.next < revision(ROWS / 2) {
+        assert!(rewrite.step().ok().unwrap().is_none());
+    }
+    let mut copy = rewrite.abandon().unwrap();
+    assert_eq!(scratch.path().read_dir().unwrap().count(), 1);
+    let steps = std::iter::from_fn(|| copy.shrink().then_some(())).count();
+    assert!(steps > 5, "{steps} steps");
+    attempt(&tables).unwrap();
+}
