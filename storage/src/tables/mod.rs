@@ -592,6 +592,10 @@ impl Tables {
     pub fn give_back_space(&self) -> Result<bool, Fault> {
         let writer = &mut *self.writer.lock();
         let file = &writer.engine.file;
+        // The plan needs all holes of the file, and finding them can take many steps.
+        if file.search_holes()? {
+            return Ok(true);
+        }
         if writer.is_durable
             && !writer.free_space.is_planned()
             && let Some(blocks) = writer.free_space.plan(file)?

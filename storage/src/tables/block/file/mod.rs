@@ -78,6 +78,10 @@ const RESTS_MAX: Duration = Duration::from_millis(250);
 /// fall behind, and apply would wait for the database: puts of 64 KiB then take up to 2.5 s.
 const RESTED_BLOCKS_MAX: u64 = 4096;
 
+/// The most ranges of data that one step of the search for holes finds. Each takes two system calls, and a
+/// large file can have hundreds of thousands.
+const SEARCHED_RANGES_MAX: usize = 1024;
+
 /// The database file, as checksummed blocks.
 ///
 /// The first failure is recorded. After it, every call through [`Backend`] fails, so that redb never retries
@@ -110,6 +114,8 @@ struct Space {
     holes: BlockSet,
     /// Whether `holes` includes the holes that the file had when it was opened.
     holes_are_found: bool,
+    /// The offset in the file at which the search for those holes continues, if it has begun.
+    searched_to: Option<u64>,
     /// The blocks that were written since the fsync of the newest durable commit.
     uncommitted: BlockSet,
     /// Whether the header has been written since the last sync. redb does that for a commit; it also syncs in
@@ -373,33 +379,44 @@ impl BlockFile {
     /// Removes from `blocks` the holes and the blocks written since the newest durable commit. The result is
     /// only good for planning, because any thread that reads through redb can write a block at any time.
     pub(in crate::tables) fn keep_idle(&self, blocks: &mut BlockSet) -> Result<(), Fault> {
-        let mut space = self.space.lock();
-        if !space.holes_are_found {
-            let mut found = self.find_holes().map_err(|error| self.fault(error))?;
-            // A write in flight has marked its blocks but may not have reached the file.
-            found.remove_all(&space.uncommitted);
-            space.holes.insert_all(&found);
-            space.holes_are_found = true;
-        }
-        space.keep_idle(blocks);
+        while self.search_holes()? {}
+        self.space.lock().keep_idle(blocks);
         Ok(())
     }
 
-    /// Asks the file system which blocks are holes.
-    fn find_holes(&self) -> io::Result<BlockSet> {
-        let mut holes = BlockSet::default();
-        holes.insert(1..self.length() / BLOCK_BYTES as u64);
-        self.settle()?;
-        let mut from = GROUPS_START;
-        while let Some(data) = self
-            .file
-            .next_data(from)
-            .map_err(|error| self.failed("seek data in", error))?
-        {
-            holes.remove(blocks_touched(&data));
-            from = data.end;
+    /// Asks the file system for the next of the holes that the file had when it was opened. Returns whether
+    /// the search needs another step.
+    pub(in crate::tables) fn search_holes(&self) -> Result<bool, Fault> {
+        let mut space = self.space.lock();
+        if space.holes_are_found {
+            return Ok(false);
         }
-        Ok(holes)
+        let from = space.searched_to.unwrap_or(GROUPS_START);
+        let (mut found, next) = self.find_holes(from).map_err(|error| self.fault(error))?;
+        // A write in flight has marked its blocks but may not have reached the file.
+        found.remove_all(&space.uncommitted);
+        space.holes.insert_all(&found);
+        (space.searched_to, space.holes_are_found) = (next, next.is_none());
+        Ok(next.is_some())
+    }
+
+    /// Returns the blocks that are holes from the offset `from` on, and the offset at which the search has
+    /// stopped unless it has reached the end of the file.
+    fn find_holes(&self, mut from: u64) -> io::Result<(BlockSet, Option<u64>)> {
+        self.settle()?;
+        let (mut holes, blocks) = (BlockSet::default(), self.length() / BLOCK_BYTES as u64);
+        let mut first = blocks_touched(&(from..from)).end;
+        for _ in 0..SEARCHED_RANGES_MAX {
+            let data = self.file.next_data(from);
+            let Some(data) = data.map_err(|error| self.failed("seek data in", error))? else {
+                holes.insert(first..blocks);
+                return Ok((holes, None));
+            };
+            let touched = blocks_touched(&data);
+            holes.insert(first..touched.start.min(blocks));
+            (first, from) = (touched.end, data.end);
+        }
+        Ok((holes, Some(from)))
     }
 
     /// Punches out those of `free` that have not been written since the newest durable commit, in which all

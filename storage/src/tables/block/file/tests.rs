@@ -179,3 +179,21 @@ fn blocks_of_two_groups_are_read_as_written_and_found_when_damaged() {
         stored.write_all_at(&byte, damaged).unwrap();
     }
 }
+
+#[test]
+fn the_holes_of_an_opened_file_are_found_in_steps() {
+    let blocks = 5 * SEARCHED_RANGES_MAX as u64;
+    let (_disk, stored, file) = file_of(blocks);
+    let written = || (1..blocks - 10).step_by(2);
+    for number in written() {
+        file.write_blocks(number, &[1; BLOCK_BYTES]).unwrap();
+    }
+    commit(&file);
+    let opened = BlockFile::over(stored, Path::new(PATH), file.length());
+    let steps = std::iter::from_fn(|| opened.search_holes().unwrap().then_some(())).count();
+    assert_eq!(steps, 2);
+    let mut data = BlockSet::default();
+    data.insert(1..blocks);
+    opened.keep_idle(&mut data).unwrap();
+    assert!(data.runs().flatten().eq(written()));
+}
