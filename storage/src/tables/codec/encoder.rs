@@ -1,12 +1,13 @@
 //! [`Encoder`]: the writer's side of compression and encryption, for one database file.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use redb::WriteTransaction;
 use zstd::zstd_safe::{CDict, DDict};
 
 use super::pack::{Method, Packed, Packer};
-use super::training::Trainer;
+use super::training::{Choice, Dictionaries, Trainer};
 use super::{Decoder, LEVEL};
 use crate::encoding::{Encoding, Key, Purpose};
 use crate::error::Fault;
@@ -17,12 +18,13 @@ use crate::tables::schema::envelope::{self, FileEncoding};
 use crate::tables::schema::{dictionary, meta, row};
 use crate::tables::{Meta, NewRow, ReadTxn};
 
-/// Most dictionaries of a database. At this number it is rewritten, which drops those that few rows need.
-const DICTIONARIES_MAX: usize = 16;
+/// Most dictionaries that a database is given. At this number, new rows use the existing dictionary that fits
+/// them best. Releases up to 0.9.0 rewrite a database that has one more, which a rollback would then cause.
+const DICTIONARIES_MAX: usize = 15;
 
-/// Most dictionaries of a file that is being built, so that it does not need a rewrite as soon as it is
-/// complete.
-const NEW_FILE_DICTIONARIES_MAX: usize = DICTIONARIES_MAX / 2;
+/// Most dictionaries of a file that is being built, so that kinds of rows which appear later can still get
+/// their own.
+const NEW_FILE_DICTIONARIES_MAX: usize = 8;
 
 /// Decides how new rows are stored, and keeps the [`FileEncoding`] of the newest commit.
 pub(in crate::tables) struct Encoder {
@@ -35,6 +37,8 @@ pub(in crate::tables) struct Encoder {
     /// Whether the write in progress, or else the newest one, compresses.
     compresses: bool,
     active_dictionary: Option<CDict<'static>>,
+    /// The content of each dictionary of the file, so that an earlier one can become active again.
+    contents: BTreeMap<u8, Vec<u8>>,
     dictionaries_max: usize,
     /// The values of the dictionaries that the table lacks.
     unwritten: Vec<(u8, Vec<u8>)>,
@@ -56,6 +60,7 @@ impl Encoder {
             ignores_level: false,
             compresses: false,
             active_dictionary: None,
+            contents: BTreeMap::new(),
             dictionaries_max: NEW_FILE_DICTIONARIES_MAX,
             unwritten: Vec::new(),
             trainer: Trainer::new(false),
@@ -77,7 +82,7 @@ impl Encoder {
         let find = |slot: &Option<_>| slot.map(|id| encoding.keys.find(id, newest.path())).transpose();
         let mut decoder = Decoder::of_state(encoding.keys.clone());
         decoder.slots = file.slots.iter().map(find).collect::<Result<_, _>>()?;
-        let mut active_dictionary = None;
+        let (mut active_dictionary, mut contents) = (None, BTreeMap::new());
         for &number in file.dictionaries.keys() {
             let corrupt = || {
                 Fault::damaged(
@@ -93,17 +98,25 @@ impl Encoder {
             if number == file.active_dictionary {
                 active_dictionary = Some(CDict::try_create(&content, LEVEL).ok_or_else(corrupt)?);
             }
+            contents.insert(number, content);
         }
         let mut encoder = Self {
             file,
             decoder: Arc::new(decoder),
             trainer: Trainer::new(active_dictionary.is_some()),
             active_dictionary,
+            contents,
             dictionaries_max: DICTIONARIES_MAX,
             ..Self::new(encoding)
         };
         encoder.begin(&meta);
         Ok(encoder)
+    }
+
+    /// Sets the most dictionaries, so that a test can write a file as an earlier release did.
+    #[cfg(test)]
+    pub(super) fn allow_dictionaries(&mut self, count: usize) {
+        self.dictionaries_max = count;
     }
 
     /// Compresses rows whatever the feature level is, if the member's setting allows it.
@@ -130,14 +143,11 @@ impl Encoder {
         self.compresses = self.may_compress && (self.ignores_level || (is_allowed && target.is_none()));
     }
 
-    /// Returns the stored form of each of `rows`. It may first train a dictionary on them.
+    /// Returns the stored form of each of `rows`. It may first choose another dictionary for them.
     pub(in crate::tables) fn pack(&mut self, rows: &[NewRow]) -> Vec<Packed> {
         self.file.has_skipped_rows |= !self.compresses && !rows.is_empty();
-        if self.compresses
-            && self.file.dictionaries.len() < self.dictionaries_max
-            && let Some(content) = self.trainer.offer(rows, self.active_dictionary.as_ref())
-        {
-            self.add_dictionary(content);
+        if self.compresses {
+            self.choose_dictionary(rows);
         }
         let key = self.active_key();
         let method = Method {
@@ -158,6 +168,25 @@ impl Encoder {
         self.decoder.slots[usize::from(self.file.active_slot)].clone()
     }
 
+    /// Offers `rows` to the trainer, and activates the dictionary that it chooses, if it chooses one.
+    fn choose_dictionary(&mut self, rows: &[NewRow]) {
+        let dictionaries = Dictionaries {
+            contents: &self.contents,
+            active: self.file.active_dictionary,
+            has_room: self.contents.len() < self.dictionaries_max,
+        };
+        match self.trainer.offer(rows, dictionaries) {
+            Some(Choice::New(content)) => self.add_dictionary(content),
+            Some(Choice::Existing(number)) => {
+                if let Some(compressing) = CDict::try_create(&self.contents[&number], LEVEL) {
+                    self.file.active_dictionary = number;
+                    self.active_dictionary = Some(compressing);
+                }
+            }
+            None => {}
+        }
+    }
+
     fn add_dictionary(&mut self, mut content: Vec<u8>) {
         let Some((compressing, decompressing)) =
             CDict::try_create(&content, LEVEL).zip(DDict::try_create(&content))
@@ -166,6 +195,7 @@ impl Encoder {
         };
         let number = (1..=u8::MAX).find(|number| !self.file.dictionaries.contains_key(number));
         let number = number.expect("dictionaries are bounded");
+        self.contents.insert(number, content.clone());
         if let Some(key) = self.active_key() {
             key.seal(Purpose::Dictionary, (0, number.into()), &[], &mut content);
         }
@@ -212,6 +242,7 @@ impl Encoder {
         for number in Vec::from_iter(unused.map(|(number, _)| *number)) {
             transaction.open_table(DICTIONARIES)?.remove(number)?;
             self.file.dictionaries.remove(&number);
+            self.contents.remove(&number);
             Arc::make_mut(&mut self.decoder).dictionaries.remove(&number);
         }
         Ok(match self.is_plain() {
@@ -236,13 +267,13 @@ impl Encoder {
         self.file.slots.len() > 1
     }
 
-    /// Whether a new file would be encoded differently.
+    /// Whether the file's compression or encryption differs from the member's settings.
     pub(in crate::tables) fn needs_rewrite(&self) -> bool {
         let differs = match self.compresses {
             true => self.file.has_skipped_rows,
             false => self.file.compressed_rows > 0,
         };
-        differs || self.has_stale_keys() || self.file.dictionaries.len() >= DICTIONARIES_MAX
+        differs || self.has_stale_keys()
     }
 }
 

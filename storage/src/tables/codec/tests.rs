@@ -216,6 +216,66 @@ fn new_kinds_of_rows_get_a_dictionary_which_leaves_with_its_last_row() {
     model.check(&tables);
 }
 
+/// Writes rows of `kind` until the database activates another dictionary. Returns whether it has done so.
+fn write_until_switch(model: &mut Model, tables: &Tables, kind: u64) -> bool {
+    let before = file_encoding(tables).active_dictionary;
+    let mut write = |_| {
+        model.write(tables, kind, 50, Vec::new());
+        file_encoding(tables).active_dictionary != before
+    };
+    let has_switched = (0..40).any(&mut write);
+    // The trainer notices a new kind by comparing it with the compression ratio of these rows.
+    for number in 0..3 {
+        write(number);
+    }
+    has_switched
+}
+
+#[test]
+fn a_kind_of_rows_that_returns_gets_its_earlier_dictionary_also_after_a_restart() {
+    let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
+    let mut active = Vec::new();
+    for _ in 0..2 {
+        let tables = open(&disk, Compression::On, encrypting_with(&[1])).unwrap();
+        for kind in [1, 2, 1, 2] {
+            assert!(write_until_switch(&mut model, &tables, kind));
+            active.push(file_encoding(&tables).active_dictionary);
+        }
+        assert_eq!(file_encoding(&tables).dictionaries.len(), 2);
+        model.check(&tables);
+    }
+    assert_eq!(active, [1, 2, 1, 2, 1, 2, 1, 2]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
+fn a_database_at_the_limit_of_dictionaries_needs_no_rewrite_and_reuses_them() {
+    let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
+    let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
+    for kind in 1..=16 {
+        assert_eq!(
+            write_until_switch(&mut model, &tables, kind),
+            kind <= 15,
+            "{kind}"
+        );
+    }
+    assert_eq!(file_encoding(&tables).dictionaries.len(), 15);
+    assert!(!tables.encoding_state().needs_rewrite);
+    drop(tables);
+
+    // Release 0.9.0 trains a sixteenth dictionary.
+    let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
+    tables.writer.lock().ledger.encoder.allow_dictionaries(16);
+    assert!(write_until_switch(&mut model, &tables, 16));
+    drop(tables);
+    let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
+    assert!(!tables.encoding_state().needs_rewrite);
+    assert!(write_until_switch(&mut model, &tables, 3));
+    let file = file_encoding(&tables);
+    assert_eq!((file.dictionaries.len(), file.active_dictionary), (16, 3));
+    model.check(&tables);
+}
+
 #[test]
 fn keys_are_added_rotated_and_removed_and_each_is_needed_until_the_rewrite() {
     let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));

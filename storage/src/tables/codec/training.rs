@@ -1,4 +1,5 @@
-//! [`Trainer`]: samples the rows that are written, and produces a dictionary when that beats the active one.
+//! [`Trainer`]: samples the rows that are written, and chooses another dictionary when that beats the active
+//! one. It prefers a dictionary that the database already has, because each stays as long as a row needs it.
 //!
 //! Attempts become rarer as more is written, and end early if the samples do not even compress together. So
 //! data that no dictionary helps costs little. An attempt comes sooner if the compression ratio falls by a
@@ -6,6 +7,7 @@
 //!
 //! Without the early end, training on random values takes 13% of the CPU time of small puts.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use zstd::zstd_safe::{CCtx, CDict};
@@ -35,6 +37,25 @@ const WINDOW_BYTES: u64 = 2 * SAMPLES_BYTES as u64;
 /// Bytes of rows between the first two attempts, and the most between any two.
 const INTERVAL_BYTES_MIN: u64 = 2 * WINDOW_BYTES;
 const INTERVAL_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// The dictionaries that a database has.
+#[derive(Clone, Copy)]
+pub(super) struct Dictionaries<'a> {
+    /// The content of each, by its number.
+    pub contents: &'a BTreeMap<u8, Vec<u8>>,
+    /// The number of the active one; 0 for none.
+    pub active: u8,
+    /// Whether the database may get another one.
+    pub has_room: bool,
+}
+
+/// The dictionary that should replace the active one.
+pub(super) enum Choice {
+    /// The database's dictionary with this number.
+    Existing(u8),
+    /// A new dictionary with this content.
+    New(Vec<u8>),
+}
 
 /// The samples and the schedule of training.
 pub(super) struct Trainer {
@@ -68,9 +89,9 @@ impl Trainer {
         }
     }
 
-    /// Samples `rows` if an attempt is due. Returns a new dictionary if the samples are complete and it beats
-    /// `active`.
-    pub(super) fn offer(&mut self, rows: &[NewRow], active: Option<&CDict<'static>>) -> Option<Vec<u8>> {
+    /// Samples `rows` if an attempt is due. Returns a dictionary if the samples are complete and it beats the
+    /// active one.
+    pub(super) fn offer(&mut self, rows: &[NewRow], dictionaries: Dictionaries<'_>) -> Option<Choice> {
         if self.since_attempt < self.interval {
             return None;
         }
@@ -84,7 +105,7 @@ impl Trainer {
             self.lengths.push(sample.len());
             if self.samples.len() + SAMPLE_BYTES_MAX > SAMPLES_BYTES {
                 let result = OnceLock::new();
-                off_thread(1, || drop(result.set(self.attempt(active))));
+                off_thread(1, || drop(result.set(self.attempt(dictionaries))));
                 let interval = self.since_attempt.max(self.interval) * 2;
                 *self = Self::after(interval.clamp(INTERVAL_BYTES_MIN, INTERVAL_BYTES_MAX));
                 return result.into_inner().flatten();
@@ -114,30 +135,48 @@ impl Trainer {
         compress(&mut CCtx::create(), None, probed, &mut Vec::new()).is_some()
     }
 
-    /// Trains on 75% of the samples. The result must store the others in 10% less space than `active` does.
-    fn attempt(&self, active: Option<&CDict<'static>>) -> Option<Vec<u8>> {
+    /// Compares the dictionaries on the last 25% of the samples, and trains a new one on the others if there
+    /// is room. A new dictionary must save 10% against the best existing one, and an existing one 10% against
+    /// the active one.
+    fn attempt(&self, dictionaries: Dictionaries<'_>) -> Option<Choice> {
         if !self.is_promising() {
             return None;
         }
         let (trained, held_out) = self.lengths.split_at(self.lengths.len() * 3 / 4);
         let (samples, tests) = self.samples.split_at(trained.iter().sum());
-        let content = zdict::train(
-            samples,
-            trained,
-            DICTIONARY_BYTES_MAX.min(samples.len() / 8),
-            LEVEL,
-        )?;
         let (mut context, mut frame) = (CCtx::create(), Vec::new());
-        let mut stored_bytes = |dictionary: Option<&CDict<'_>>| {
+        let mut stored_bytes = |content: Option<&Vec<u8>>| {
+            let dictionary = content.and_then(|content| CDict::try_create(content, LEVEL));
             let mut rest = tests;
             let sizes = held_out.iter().map(|length| {
                 let sample = rest.split_off(..*length).expect("every length has its sample");
-                compress(&mut context, dictionary, sample, &mut frame).map_or(*length, |()| frame.len())
+                compress(&mut context, dictionary.as_ref(), sample, &mut frame)
+                    .map_or(*length, |()| frame.len())
             });
             sizes.sum::<usize>()
         };
-        let candidate = CDict::try_create(&content, LEVEL)?;
-        (stored_bytes(Some(&candidate)) * 10 <= stored_bytes(active) * 9).then_some(content)
+        let beats = |bytes: usize, other: usize| bytes * 10 <= other * 9;
+        let Dictionaries {
+            contents,
+            active,
+            has_room,
+        } = dictionaries;
+        let active_bytes = stored_bytes(contents.get(&active));
+        let others = contents.iter().filter(|(number, _)| **number != active);
+        let others = others.map(|(number, content)| (stored_bytes(Some(content)), *number));
+        let (best_bytes, best) = others.fold((active_bytes, active), Ord::min);
+        if has_room
+            && let Some(content) = zdict::train(
+                samples,
+                trained,
+                DICTIONARY_BYTES_MAX.min(samples.len() / 8),
+                LEVEL,
+            )
+            && beats(stored_bytes(Some(&content)), best_bytes)
+        {
+            return Some(Choice::New(content));
+        }
+        (best != active && beats(best_bytes, active_bytes)).then_some(Choice::Existing(best))
     }
 }
 
