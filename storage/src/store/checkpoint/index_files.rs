@@ -5,7 +5,8 @@
 //! 1. The caller requests a file with [`Checkpointer::write_index_file`].
 //! 2. The next durable step takes a snapshot of the index and creates a temporary file. The step must be
 //!    durable, because recovery cannot use a file that is newer than the checkpoint.
-//! 3. Each later step appends one part. The last one renames the file into place.
+//! 3. Each later step appends parts, in proportion to the rows that it commits. The last part renames the
+//!    file into place.
 //!
 //! Startup works without the file, so a failure to write it does not stop the member. The file is abandoned,
 //! and the error is kept for the caller to log.
@@ -15,9 +16,20 @@ use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
-use super::{Checkpointer, IndexFileAge};
+use super::{Checkpointer, IndexFileAge, StepEvent};
 use crate::error::Fault;
 use crate::store::index_file::{Moment, Writer as IndexFileWriter};
+use crate::tables::WriteBatch;
+
+/// Bytes of committed rows for which a step writes one more part of the index file. A part has about half as
+/// many bytes, so a file is complete before the database has gained twice the file's size.
+///
+/// Under a flood of writes a step commits up to 128 MiB. With one part per step, a file of 1 GiB would take
+/// about an hour, and a start after a crash would read all rows of that time.
+const ROW_BYTES_PER_PART: usize = 512 * 1024;
+
+/// Bytes that a row counts beyond its record, because a start also has a fixed cost for each row.
+const ROW_COST_BYTES: usize = 256;
 
 impl Checkpointer {
     /// Requests an index file. The next durable step starts it, and each later step writes a part.
@@ -89,6 +101,18 @@ impl Checkpointer {
         self.index_file_failure.take()
     }
 
+    /// Writes the parts of the index file in progress that are due after a commit of `batch`.
+    pub(super) fn keep_index_file_up_with(&mut self, batch: &WriteBatch, observe: &dyn Fn(StepEvent)) {
+        let bytes = batch.rows.iter().map(|(_, row)| row.kv.len() + ROW_COST_BYTES);
+        for _ in 0..bytes.sum::<usize>() / ROW_BYTES_PER_PART {
+            if !self.advance_index_file() {
+                return;
+            }
+            observe(StepEvent::Advanced);
+        }
+        self.index_file_step();
+    }
+
     /// Writes the next part of the index file in progress, and abandons the file on an error.
     pub(super) fn index_file_step(&mut self) {
         let Some(mut writer) = self.index_file.take() else {
@@ -119,5 +143,42 @@ impl Checkpointer {
             Ok(_) => {}
             Err(fault) => self.give_up_index_file(fault),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::{Command, Put};
+    use crate::store::tests::Fixture;
+
+    /// Returns the number of steps that an index file takes if each step commits a value of `value_bytes`.
+    fn steps_of_a_file(value_bytes: usize) -> usize {
+        let put = |key: String, bytes| {
+            Command::Put(Put {
+                key: key.into(),
+                value: vec![1; bytes].into(),
+                ..Put::default()
+            })
+        };
+        let mut fixture = Fixture::new();
+        for number in 0..100 {
+            fixture.run(put(format!("key/{number}"), 1)).unwrap();
+        }
+        fixture.checkpointer.write_index_file();
+        let (mut step, mut steps) = (fixture.checkpointer.step(true).unwrap(), 0);
+        while step.index_file_pending {
+            fixture.run(put("load".to_owned(), value_bytes)).unwrap();
+            step = fixture.checkpointer.step(false).unwrap();
+            steps += 1;
+        }
+        assert_eq!(step.index_file.behind, steps as u64);
+        steps
+    }
+
+    #[test]
+    fn an_index_file_advances_in_proportion_to_the_committed_rows() {
+        let parts = steps_of_a_file(1);
+        assert!(parts > 12, "{parts} parts");
+        assert_eq!(steps_of_a_file(3 * super::ROW_BYTES_PER_PART), parts.div_ceil(4));
     }
 }

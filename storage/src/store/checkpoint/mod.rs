@@ -310,7 +310,7 @@ impl Checkpointer {
             );
             self.begin_index_file(moment);
         } else if self.index_file.is_some() {
-            self.index_file_step();
+            self.keep_index_file_up_with(&captured.batch, observe);
         } else if !is_compacting {
             self.verify_step(&captured.tables)?;
         }
