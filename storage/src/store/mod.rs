@@ -88,6 +88,8 @@ pub use pins::WaitingCompaction;
 pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;
+#[doc(hidden)]
+pub use recovery::Progress as OpeningProgress;
 pub use response::{DeferredResponse, ResponseReads};
 pub use row_scan::{IndexCollector, ReceivedIndex};
 pub(crate) use state::Extras;
@@ -261,6 +263,16 @@ impl Store {
     /// # Errors
     /// Those of [`Tables::open`], and [`Fault::Damaged`] if the rows do not match the checkpoint's hash.
     pub fn open(disk: Arc<dyn Disk>, options: StoreOptions) -> Result<Self, Fault> {
+        Self::open_observed(disk, options, &|_| ())
+    }
+
+    /// As [`Store::open`], and regularly reports its progress to `observe`.
+    #[doc(hidden)]
+    pub fn open_observed(
+        disk: Arc<dyn Disk>,
+        options: StoreOptions,
+        observe: &dyn Fn(OpeningProgress),
+    ) -> Result<Self, Fault> {
         let tables = Tables::open(disk.clone(), &options.database, options.cache.tables)?;
         let log_end = tables.meta()?.log_end;
         let index_file = index_file::Reader::open(&*disk, &options.database);
@@ -273,8 +285,14 @@ impl Store {
                 .is_some_and(|reader| reader.key() != keys.active_id()),
             Err(_) => keys.active_id().is_some(),
         };
-        let (mut state, opening) =
-            recovery::recover(Arc::new(tables), index_file, None, options.cache.overlay, 0)?;
+        let (mut state, opening) = recovery::recover(
+            Arc::new(tables),
+            index_file,
+            None,
+            options.cache.overlay,
+            0,
+            observe,
+        )?;
         if is_stale {
             // The file contains the names of all keys, and its replacement may not be written for a long
             // time. So it must not stay on disk in plain text or under a retired encryption key.
@@ -338,7 +356,14 @@ impl Store {
         // The index file describes the old database, and a restart must not combine it with the new one.
         index_file::remove(&*self.shared.disk, &self.shared.database)?;
         let overlay_bytes = self.options.cache.overlay;
-        let (state, _) = recovery::recover(Arc::new(tables), Ok(None), shortcut, overlay_bytes, generation)?;
+        let (state, _) = recovery::recover(
+            Arc::new(tables),
+            Ok(None),
+            shortcut,
+            overlay_bytes,
+            generation,
+            &|_| (),
+        )?;
         let old = {
             let mut saved = self.shared.saved.events.lock();
             *saved = saved::Events::new(state.compacted);

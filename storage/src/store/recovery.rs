@@ -47,6 +47,22 @@ pub struct Opening {
     pub keys: u64,
 }
 
+/// Rows or keys between two reports of a [`Progress`].
+const ITEMS_PER_REPORT: u64 = if cfg!(test) { 2 } else { 256 };
+
+/// How far [`Store::open_observed`](super::Store::open_observed) has come.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// What the store is doing, as a phrase for the log.
+    pub stage: &'static str,
+    /// The number of rows or keys that this stage has handled.
+    pub done: u64,
+    /// An estimate of the share of the stage that is done, in percent, if there is one.
+    pub percent: Option<u64>,
+}
+
 /// A cheaper way to the index of a received snapshot than reading and sorting all of its rows.
 pub(super) enum Shortcut {
     /// The index was built from the rows as they arrived, so no row is read.
@@ -89,7 +105,7 @@ impl From<Unfit> for Failure {
 }
 
 /// Rebuilds the state that `tables` holds, using the index file if one is given and usable. `shortcut`
-/// is for a received snapshot.
+/// is for a received snapshot. `observe` is called regularly.
 ///
 /// # Errors
 /// [`Fault::Damaged`] if rows are missing or inconsistent. A member must not start from a state that differs
@@ -100,6 +116,7 @@ pub(super) fn recover(
     shortcut: Option<Shortcut>,
     overlay_bytes: usize,
     generation: u64,
+    observe: &dyn Fn(Progress),
 ) -> Result<(State, Opening), Fault> {
     let meta = tables.meta()?;
     let damaged = |what: String| Fault::damaged(tables.path(), 0, what);
@@ -125,6 +142,7 @@ pub(super) fn recover(
         log_hash,
         leases,
         remaining,
+        observe,
     };
     let mut file_revision = None;
     let (from_file, unfit) = match index_file {
@@ -222,9 +240,26 @@ struct Checkpoint<'a> {
     log_hash: RollingHash,
     leases: Vec<LeaseRow>,
     remaining: LeaseCheckpoints,
+    observe: &'a dyn Fn(Progress),
 }
 
 impl Checkpoint<'_> {
+    /// Reports every [`ITEMS_PER_REPORT`]th row or key of `stage`. `share` is a part and its whole.
+    fn report(&self, stage: &'static str, done: u64, share: Option<(u64, u64)>) {
+        if done.is_multiple_of(ITEMS_PER_REPORT) {
+            let percent = share.map(|(part, whole)| (part.saturating_mul(100) / whole.max(1)).min(100));
+            (self.observe)(Progress { stage, done, percent });
+        }
+    }
+
+    /// Builds the index of `entries`, which are in key order.
+    fn build_index(&self, entries: impl Iterator<Item = Entry>) -> Index {
+        Index::bulk_load(entries.zip(1..).map(|(entry, done)| {
+            self.report("building the index", done, None);
+            entry
+        }))
+    }
+
     /// Rebuilds from all rows. If `shortcut` yields a wrong index, the rows are read without it.
     fn read_all_rows(&self, shortcut: Option<Shortcut>) -> Result<Rebuilt, Failure> {
         let (from, new_scan) = (Revision::default(), || RowScan::of_all_rows(self.meta));
@@ -245,7 +280,7 @@ impl Checkpoint<'_> {
         let rows = self.read_rows(from, new_scan(), |row| {
             newest.push(row.key, row.meta, row.previous.is_some())
         })?;
-        self.verify(Index::bulk_load(newest.finish()), rows)
+        self.verify(self.build_index(newest.finish()), rows)
     }
 
     /// Rebuilds from an index file and the rows after it.
@@ -313,6 +348,11 @@ impl Checkpoint<'_> {
         let mut missing_lease = None;
         index.view().for_each(&[], None, |key, meta| {
             opening.keys += 1;
+            self.report(
+                "verifying the index",
+                opening.keys,
+                Some((live_keys, index.len_live())),
+            );
             if meta.live {
                 hash.replace_key(key, None, Some(meta));
                 newest = newest.max(meta.modified.main);
@@ -359,9 +399,22 @@ impl Checkpoint<'_> {
         mut scan: RowScan,
         mut visit: impl FnMut(ScannedRow<'_>),
     ) -> Result<RowScan, Fault> {
+        let (all_rows, mains) = (
+            self.tables.contents().rows,
+            (self.meta.revision + 1).saturating_sub(from.main),
+        );
         self.tables.scan_from(from, |revision, row| {
             let scanned = scan.push(revision, &row);
             visit(scanned.map_err(|what| Fault::damaged(self.tables.path(), 0, what))?);
+            // The number of rows after the index file is unknown, so their revisions stand in for it.
+            let (stage, share) = match from.main {
+                0 => ("reading all rows", (scan.count, all_rows)),
+                _ => (
+                    "reading the rows after the index file",
+                    (revision.main - from.main, mains),
+                ),
+            };
+            self.report(stage, scan.count, Some(share));
             Ok(())
         })?;
         Ok(scan)
@@ -394,7 +447,8 @@ impl<N: Iterator<Item = Entry>> Merged<'_, N> {
     /// Builds the index of all entries.
     fn load(&mut self) -> Result<Index, Failure> {
         let mut failure = None;
-        let index = Index::bulk_load(std::iter::from_fn(|| {
+        let checkpoint = self.checkpoint;
+        let index = checkpoint.build_index(std::iter::from_fn(|| {
             self.next_entry().unwrap_or_else(|error| {
                 failure = Some(error);
                 None

@@ -12,6 +12,7 @@ mod copy;
 mod force;
 mod full_disk;
 mod opened;
+mod progress;
 mod replay;
 mod replica;
 mod survey;
@@ -33,6 +34,7 @@ use tokio::time::Instant;
 pub use self::force::forced_mark;
 use self::force::{Survivor, force_new_cluster};
 pub(super) use self::opened::Opened;
+use self::progress::ProgressLog;
 pub(super) use self::replay::Replay;
 use crate::codec::{decode_membership, payload_bytes};
 use crate::config::{NodeConfig, NodeOptions};
@@ -144,7 +146,8 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
     let began = Instant::now();
     // An existing log is read concurrently. A new log is created only once the database has been accepted, or
     // the next startup would no longer notice that the log was missing.
-    let open_store = || Store::open(disk.clone(), store_options);
+    let progress = ProgressLog::new(began);
+    let open_store = || Store::open_observed(disk.clone(), store_options, &|step| progress.observe(step));
     let (store, log) = environment.executor.both(open_store, || has_log.then(open_log));
     let store = store?;
     log_opening(store.opening(), began.elapsed());

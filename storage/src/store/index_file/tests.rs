@@ -553,3 +553,51 @@ fn a_large_index_file_frees_its_predecessor_in_steps() {
     assert!(lengths.len() > 10, "{lengths:?}");
     assert_eq!(path_beside(&database).metadata().unwrap().len(), lengths[0]);
 }
+
+#[test]
+fn a_start_reports_the_progress_of_each_stage() {
+    let mut member = Member::new();
+    let put_keys = |member: &mut Member, numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            member.run(Command::Put(Put {
+                key: format!("key/{number}").into(),
+                ..Put::default()
+            }));
+        }
+        member.checkpointer.step(true).unwrap();
+    };
+    let last_reports = |disk: FaultyDisk| {
+        let options = StoreOptions {
+            database: DATABASE.into(),
+            cache: CacheBudget::default(),
+        };
+        let reports = std::cell::RefCell::new(Vec::new());
+        Store::open_observed(Arc::new(disk), options, &|progress| {
+            reports.borrow_mut().push(progress)
+        })
+        .unwrap();
+        let reports = reports.into_inner();
+        let stages = reports.chunk_by(|one, next| one.stage == next.stage);
+        Vec::from_iter(stages.map(|all| (all[0].stage, all.len(), all[all.len() - 1].percent)))
+    };
+    put_keys(&mut member, 0..10);
+    assert_eq!(
+        last_reports(member.disk.restart()),
+        [
+            ("reading all rows", 5, Some(100)),
+            ("building the index", 5, None),
+            ("verifying the index", 5, Some(90))
+        ]
+    );
+    member.checkpointer.write_index_file();
+    member.checkpointer.step(true).unwrap();
+    member.checkpointer.finish_index_file();
+    put_keys(&mut member, 10..14);
+    assert_eq!(
+        last_reports(member.disk.restart())[..2],
+        [
+            ("reading the rows after the index file", 2, Some(75)),
+            ("building the index", 7, None)
+        ]
+    );
+}
