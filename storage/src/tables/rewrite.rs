@@ -123,7 +123,9 @@ impl Rewrite {
         let bytes: usize = bytes.sum();
         self.owed_bytes = self.owed_bytes.saturating_add(2 * bytes);
         if self.has_copy() {
-            self.lag_bytes = self.lag_bytes.saturating_add(bytes + bytes / 4);
+            // Only the last commit counts. The copy may have paused during many others, and the next commit
+            // must not wait until all of those are made up for.
+            self.lag_bytes = bytes + bytes / 4;
         }
     }
 

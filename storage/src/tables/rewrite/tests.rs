@@ -199,6 +199,22 @@ fn the_copy_gains_on_commits_that_are_larger_than_its_largest_step() {
     panic!("the copy has not caught up");
 }
 
+#[test]
+fn a_copy_that_has_paused_makes_up_for_one_commit_at_a_time() {
+    const COMMIT_ROWS: u64 = (STEP_BYTES_MAX / ROW_BYTES) as u64;
+    let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), u64::MAX);
+    let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+    for commit in 0..10 {
+        let batch = rows(ROWS + commit * COMMIT_ROWS..ROWS + (commit + 1) * COMMIT_ROWS);
+        tables.write(&batch, false).unwrap();
+        rewrite.follow(&batch);
+    }
+    for _ in 0..2 {
+        assert!(rewrite.lags() && rewrite.step().ok().unwrap().is_none());
+    }
+    assert!(!rewrite.lags());
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn an_abandoned_copy_loses_its_name_at_once_and_its_blocks_in_steps() {
