@@ -42,17 +42,20 @@ pub(super) struct RoomCheck {
 /// The size of a copy, as the last complete [`RoomCheck`] has measured it.
 #[derive(Clone, Copy)]
 pub(super) struct CopySize {
+    /// The measured size, less the rows that may have been deleted after they were counted.
     bytes: u64,
     compresses: bool,
     /// The totals at the end of the measurement.
     totals: Totals,
 }
 
-/// The bytes of rows that a database holds, and of those that it has deleted since it was opened.
+/// The bytes of rows that a database holds and of those that it has deleted since it was opened, and the
+/// number of its leases.
 #[derive(Clone, Copy)]
 struct Totals {
     held_bytes: u64,
     deleted_bytes: u64,
+    leases: u64,
 }
 
 /// Counts the pages of a copy in steps. It holds no read transaction between two steps.
@@ -77,8 +80,9 @@ impl RoomCheck {
         let compresses = self.measurement.compresses;
         let totals = tables.totals(compresses);
         let bytes = measured + totals.held_bytes.saturating_sub(self.began.held_bytes);
+        let deleted_bytes = totals.deleted_bytes - self.began.deleted_bytes;
         tables.writer.lock().copy_size = Some(CopySize {
-            bytes,
+            bytes: bytes.saturating_sub(2 * deleted_bytes),
             compresses,
             totals,
         });
@@ -91,7 +95,8 @@ impl CopySize {
     /// measurement takes at least its own bytes, and a deleted row has taken at most twice its bytes.
     fn at_least(self, now: Totals) -> u64 {
         let deleted_bytes = now.deleted_bytes - self.totals.deleted_bytes;
-        (self.bytes + now.held_bytes).saturating_sub(self.totals.held_bytes + deleted_bytes)
+        let revoked_bytes = self.totals.leases.saturating_sub(now.leases) * LEASE_BYTES;
+        (self.bytes + now.held_bytes).saturating_sub(self.totals.held_bytes + deleted_bytes + revoked_bytes)
     }
 }
 
@@ -181,6 +186,7 @@ impl Tables {
         Totals {
             held_bytes: row_bytes(&ledger.counts, compresses),
             deleted_bytes: row_bytes(&ledger.deleted, compresses),
+            leases: ledger.counts.leases,
         }
     }
 

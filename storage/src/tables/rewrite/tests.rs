@@ -148,6 +148,32 @@ fn a_refused_rewrite_reads_no_row_again_until_space_is_freed_or_rows_are_deleted
 }
 
 #[test]
+fn rows_that_are_deleted_after_they_were_measured_make_room() {
+    let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), SCARCE_BYTES);
+    let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+    for _ in 0..ROWS as usize / 2 * ROW_BYTES / STEP_BYTES + 1 {
+        assert!(rewrite.step().ok().unwrap().is_none());
+    }
+    tables.write(&deletions(0..ROWS / 2), true).unwrap();
+    while let Ok(replaced) = rewrite.step() {
+        assert!(replaced.is_none(), "the measurement includes the deleted rows");
+    }
+    attempt(&tables).unwrap();
+}
+
+#[test]
+fn leases_that_are_revoked_after_a_refusal_make_room() {
+    let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), TIGHT_BYTES);
+    let (mut grants, mut revocations) = (WriteBatch::default(), WriteBatch::default());
+    grants.leases_put = (1..20_000).map(|id| LeaseRow { id, ttl: 60 }).collect();
+    revocations.leases_removed = (1..20_000).collect();
+    tables.write(&grants, true).unwrap();
+    attempt(&tables).unwrap_err();
+    tables.write(&revocations, true).unwrap();
+    attempt(&tables).unwrap();
+}
+
+#[test]
 fn leases_are_copied_in_steps_and_follow_their_changes() {
     const LEASES: i64 = 400;
     let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), u64::MAX);
