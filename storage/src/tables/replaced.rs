@@ -15,6 +15,10 @@ use crate::disk::DiskFile;
 /// Bytes of disk space that one step frees, approximately.
 const STEP_BYTES: u64 = if cfg!(test) { 64 * 1024 } else { 16 * 1024 * 1024 };
 
+/// Most steps in a row while the disk is nearly full. A file system may show freed blocks late, or keep them
+/// for a snapshot, so the shortage need not end.
+const URGENT_STEPS_MAX: usize = 32;
+
 /// A replaced file. The writer keeps it until it is the last user, so that no reader has to free it.
 pub(crate) struct Replaced {
     /// `None` once the last reader is gone.
@@ -56,6 +60,16 @@ impl Replaced {
             && self.file.is_open_elsewhere() == Some(false);
         // After an error, closing the file frees it all the same.
         is_private && self.truncate().unwrap_or(false)
+    }
+
+    /// Frees a part of one of `files`, and some more parts while `is_short` says that the disk is nearly full.
+    /// Returns whether it freed any.
+    pub(crate) fn shrink_any(files: &mut [Self], is_short: impl Fn() -> bool) -> bool {
+        let mut steps = 0;
+        while steps < URGENT_STEPS_MAX && (steps == 0 || is_short()) && files.iter_mut().any(Self::shrink) {
+            steps += 1;
+        }
+        steps > 0
     }
 
     fn truncate(&self) -> io::Result<bool> {

@@ -76,15 +76,14 @@ impl Checkpointer {
 
     /// Frees a part of a file that a rewrite has replaced and that no reader uses. Returns whether it did.
     /// Call it with pauses until it returns `false`, so that [`Checkpointer::close_replaced_files`] has
-    /// little to free. While the disk is nearly full, one call frees as many parts as end the shortage.
+    /// little to free. While the disk is nearly full, one call frees several parts.
     pub fn shrink_replaced_file(&mut self) -> bool {
-        let mut shrink = || self.replaced.iter_mut().any(Replaced::shrink);
-        let has_shrunk = shrink();
         // A copy is abandoned when the disk is nearly full, and the next commit can be larger than one part.
         let directory = self.shared.database.parent().unwrap_or(&self.shared.database);
         let is_short = |space: DiskSpace| space.free_bytes < 2 * space.rewrite_reserve_bytes();
-        while has_shrunk && self.shared.disk.space(directory).is_ok_and(is_short) && shrink() {}
-        has_shrunk
+        Replaced::shrink_any(&mut self.replaced, || {
+            self.shared.disk.space(directory).is_ok_and(is_short)
+        })
     }
 
     /// Closes the files that rewrites have replaced and that no reader uses, which frees their space and can

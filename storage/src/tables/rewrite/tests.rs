@@ -260,3 +260,22 @@ fn an_abandoned_copy_loses_its_name_at_once_and_its_blocks_in_steps() {
     assert!(steps > 5, "{steps} steps");
     attempt(&tables).unwrap();
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_shortage_that_does_not_end_frees_a_file_in_several_calls() {
+    if !crate::platform::is_linux() {
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let disk = crate::disk::os::RealDisk::without_sync();
+    let (_, tables) = filled(disk, scratch.path(), u64::MAX);
+    tables.write(&rows(ROWS..4 * ROWS), true).unwrap();
+    let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+    while rewrite.next < revision(3 * ROWS) {
+        assert!(rewrite.step().ok().unwrap().is_none());
+    }
+    let mut files = [rewrite.abandon().unwrap()];
+    let calls = std::iter::from_fn(|| Replaced::shrink_any(&mut files, || true).then_some(())).count();
+    assert!((2..8).contains(&calls), "{calls} calls");
+}
