@@ -9,7 +9,7 @@ use crate::suite::large::{KEYS_MIN, Plan, Step, VALUE_BYTES_MAX};
 
 pub(super) fn command() -> Command {
     Command::new("large")
-        .about("Measure maintenance, large deletions and restarts on one large member")
+        .about("Measure maintenance, large deletions, restarts and recoveries on one large member")
         .args([
             flag(
                 "server",
@@ -18,8 +18,12 @@ pub(super) fn command() -> Command {
             ),
             flag("keys", "N", "Keys to load").default_value("1000000"),
             flag("value-bytes", "N", "Size of each value").default_value("1000"),
-            flag("steps", "STEP,...", "Steps to run; the load always runs")
-                .default_value(default_of(&Step::ALL.map(Step::name))),
+            flag(
+                "steps",
+                "STEP,...",
+                "Steps to run; each loads the data that it needs",
+            )
+            .default_value(default_of(&Step::ALL.map(Step::name))),
             flag(
                 "stall-seconds",
                 "N",

@@ -73,15 +73,8 @@ impl Cluster {
     /// Exports the archive's last moment, restores it, and starts a single member on the result.
     pub async fn restore_archive(&self) -> anyhow::Result<Server> {
         let launch = &self.members[0].launch;
-        let archive = launch
-            .secrets
-            .archive
-            .as_ref()
-            .context("the cluster has no archive")?;
         let snapshot = self.directory.path().join("export.db");
-        let mut export = Command::new(&launch.binary);
-        export.args(["archive", "export", &archive.url, "--at", "latest", "--identity"]);
-        succeed(export.arg(&archive.identity).arg(&snapshot)).await?;
+        succeed(&mut self.members[0].export_command(&snapshot)?).await?;
         let copy = launch.alone("restored")?;
         let mut restore = Command::new(&launch.binary);
         restore.args(["snapshot", "restore"]).arg(&snapshot);

@@ -4,10 +4,14 @@
 use std::path::Path;
 use std::process::ExitStatus;
 
+use anyhow::Context;
 use rustix::process::Signal;
+use tokio::process::Command;
 
 use super::Cluster;
+use super::secrets::Secrets;
 use super::server::Server;
+use super::setup::Extras;
 
 impl Cluster {
     /// Returns the first member.
@@ -36,6 +40,45 @@ impl Server {
             self.signal(signal)?;
         }
         Ok(self.child.wait().await?)
+    }
+
+    /// Makes later processes run `binary`, and returns the previous one.
+    pub(crate) fn replace_binary(&mut self, binary: String) -> String {
+        std::mem::replace(&mut self.launch.binary, binary)
+    }
+
+    /// Makes later processes write an archive below `directory`, or none. The member must have no other
+    /// secrets.
+    pub(crate) fn set_archive(&mut self, directory: Option<&Path>) -> anyhow::Result<()> {
+        let extras = Extras {
+            archive: true,
+            ..Extras::default()
+        };
+        let secrets = directory.map(|directory| Secrets::create(directory, extras));
+        self.launch.secrets = secrets.transpose()?.unwrap_or_default();
+        Ok(())
+    }
+
+    /// Returns the command that exports the last moment of the member's archive to `file`.
+    pub(crate) fn export_command(&self, file: &Path) -> anyhow::Result<Command> {
+        let archive = self
+            .launch
+            .secrets
+            .archive
+            .as_ref()
+            .context("the cluster has no archive")?;
+        let mut command = Command::new(&self.launch.binary);
+        command.args(["archive", "export", &archive.url, "--at", "latest", "--identity"]);
+        command.arg(&archive.identity).arg(file);
+        Ok(command)
+    }
+
+    /// Returns the command that converts the stopped member's directory for etcd.
+    pub(crate) fn leave_command(&self) -> Command {
+        let mut command = Command::new(&self.launch.binary);
+        command.args(["leave", "--data-dir"]).arg(&self.launch.data);
+        command.arg(format!("--quota-backend-bytes={}", self.launch.setup.quota_bytes));
+        command
     }
 
     /// Starts a new process after [`Server::end`], without waiting until it serves.

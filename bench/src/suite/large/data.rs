@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::client::connection::Channel;
 use crate::workload::calls::{get_request, kv, put_request, txn_request};
-use crate::workload::values;
+use crate::workload::values::Values;
 
 /// The fewest keys with which every step has work.
 pub(crate) const KEYS_MIN: u64 = 100;
@@ -32,11 +32,11 @@ pub(super) const BYTES_PER_KEY: u64 = 90;
 pub(super) const BYTES_PER_REVISION: u64 = 22;
 
 /// The counts that describe what the member holds.
-#[derive(Default)]
 pub(super) struct Data {
     /// The keys after the load.
     pub(super) keys: u64,
     pub(super) value_bytes: usize,
+    pub(super) values: Values,
     /// The revisions of keys that have not been compacted, including tombstones.
     pub(super) rows: u64,
     /// The revision before the deletion of [`Data::deletable`], while those keys are deleted.
@@ -44,6 +44,34 @@ pub(super) struct Data {
 }
 
 impl Data {
+    /// Describes an empty member that is about to be loaded.
+    pub(super) fn new(keys: u64, value_bytes: usize, values: Values) -> Self {
+        Self {
+            keys,
+            value_bytes,
+            values,
+            rows: 0,
+            before_deletion: None,
+        }
+    }
+
+    /// Returns the number of every key once, in an order in which consecutive keys are far apart.
+    pub(super) fn scattered(&self) -> impl Iterator<Item = u64> + use<> {
+        let keys = self.keys;
+        let is_coprime = |stride: &u64| {
+            let (mut one, mut other) = (keys, *stride);
+            while other != 0 {
+                (one, other) = (other, one % other);
+            }
+            one == 1
+        };
+        // A stride near the golden ratio spreads every run of keys evenly.
+        let stride = (keys * 618 / 1000..=keys + 1).find(is_coprime).unwrap_or(1);
+        (0..keys).scan(0, move |number, _| {
+            Some(std::mem::replace(number, (*number + stride) % keys))
+        })
+    }
+
     /// Returns the numbers of the 10% of the keys that the deletion and the revocation remove.
     pub(super) fn deletable(&self) -> Range<u64> {
         0..self.keys / 10
@@ -65,7 +93,7 @@ impl Data {
         BYTES_PER_KEY * self.live_keys() + BYTES_PER_REVISION * self.rows
     }
 
-    /// Puts random values to the keys with `numbers`, attached to `lease` unless that is 0.
+    /// Puts new values to the keys with `numbers`, attached to `lease` unless that is 0.
     pub(super) async fn put(
         &mut self,
         channel: &Channel,
@@ -74,7 +102,7 @@ impl Data {
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
         bar.set_position(0);
-        bar.set_length(numbers.size_hint().0 as u64);
+        bar.set_length(numbers.size_hint().1.unwrap_or(0) as u64);
         let puts_per_txn = PUTS_PER_TXN_MAX.min(VALUE_BYTES_MAX / self.value_bytes.max(1));
         let mut calls = JoinSet::new();
         loop {
@@ -83,7 +111,13 @@ impl Data {
                 if batch.is_empty() {
                     break;
                 }
-                calls.spawn(put_batch(channel.clone(), batch, self.value_bytes, lease));
+                calls.spawn(put_batch(
+                    channel.clone(),
+                    batch,
+                    self.value_bytes,
+                    self.values,
+                    lease,
+                ));
             }
             let Some(puts) = calls.join_next().await else {
                 return Ok(());
@@ -136,13 +170,14 @@ async fn put_batch(
     channel: Channel,
     numbers: Vec<u64>,
     value_bytes: usize,
+    values: Values,
     lease: i64,
 ) -> Result<u64, Status> {
     retry(|| {
-        let mut random = Bytes::from(values::random(numbers.len() * value_bytes));
+        let mut all = Bytes::from(values.generate(numbers.len() * value_bytes));
         let put = |number: &u64| PutRequest {
             lease,
-            ..put_request(key(*number), random.split_to(value_bytes))
+            ..put_request(key(*number), all.split_to(value_bytes))
         };
         let (mut client, txn) = (
             kv(&channel),

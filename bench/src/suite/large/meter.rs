@@ -22,7 +22,7 @@ const WORKING_READ_BYTES_PER_SECOND: f64 = 100_000.0;
 /// The member to which a process belongs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// The loaded member.
+    /// The loaded member, or a command or a member that takes its place in a recovery.
     Member,
     /// The learner that joins the loaded member.
     Joiner,
@@ -77,6 +77,11 @@ impl Meter {
             latest: first,
         }]);
         Ok(())
+    }
+
+    /// Discards all samples, while the loaded member is stopped.
+    pub(super) fn clear(&self) {
+        self.processes.borrow_mut().clear();
     }
 
     /// Adds a new `process`, and counts all that it has used since its start.

@@ -2,11 +2,12 @@
 //!
 //! [`steps`] defines the operations. This module runs each one on a cold page cache, while [`meter`] samples
 //! the member's process and [`light_client`] records how long other requests wait. A failed step does not end
-//! the run.
+//! the run. The steps of [`recovery`] follow, on a new member that is stopped for each of them.
 
 mod data;
 mod light_client;
 mod meter;
+mod recovery;
 mod report;
 mod steps;
 mod target;
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 pub(crate) use self::data::{KEYS_MIN, VALUE_BYTES_MAX};
 use self::light_client::LightClient;
 use self::meter::{Meter, Role};
+use self::recovery::Recovery;
 use self::report::Row;
 pub(crate) use self::steps::Step;
 use self::target::Target;
@@ -34,7 +36,7 @@ pub(crate) struct Plan {
     pub(crate) keys: u64,
     /// The size of each value, at most [`VALUE_BYTES_MAX`].
     pub(crate) value_bytes: usize,
-    /// The selected steps. The load runs even if it is not among them.
+    /// The selected steps. The load runs even if it is not among them, unless all are steps of a recovery.
     pub(crate) steps: Vec<Step>,
     /// The time without progress after which a step fails.
     pub(crate) stall: Duration,
@@ -66,20 +68,25 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<()> {
 /// are any.
 async fn run_steps(plan: &Plan, target: &mut Target, output: &mut impl Write) -> anyhow::Result<()> {
     let bar = target.meter.bar.clone();
-    let is_selected = |step: &Step| *step == Step::Load || plan.steps.contains(step);
+    let needs_load = plan.steps.iter().any(|step| !matches!(step, Step::Recovery(_)));
+    let is_selected = |step: &Step| (*step == Step::Load && needs_load) || plan.steps.contains(step);
     let steps: Vec<Step> = Step::ALL.into_iter().filter(is_selected).collect();
     bar.suspend(|| writeln!(output, "{}", report::heading(plan)))?;
-    let mut failed = Vec::new();
+    let (mut failed, mut recovery) = (Vec::new(), Recovery::default());
     for (number, &step) in steps.iter().enumerate() {
         bar.set_prefix(format!("{}/{} {}:", number + 1, steps.len(), step.name()));
-        let row = measure(plan, target, step).await;
+        let row = match step {
+            Step::Recovery(outage) => recovery.measure(plan, target, outage).await,
+            _ => measure(plan, target, step).await.map(Some),
+        };
         let text = match &row {
-            Ok(row) => row.to_string(),
+            Ok(Some(row)) => row.to_string(),
+            Ok(None) => report::skipped(step),
             Err(error) => report::unmeasured(step, error),
         };
         bar.suspend(|| writeln!(output, "{text}"))?;
         target.delete_joiner().await?;
-        if !row.is_ok_and(|row| row.outcome.is_ok()) {
+        if !row.is_ok_and(|row| row.is_none_or(|row| row.outcome.is_ok())) {
             anyhow::ensure!(
                 step != Step::Load,
                 "the load failed, and every other step needs its keys"
@@ -132,7 +139,7 @@ async fn measure(plan: &Plan, target: &mut Target, step: Step) -> anyhow::Result
         member,
         joiner: (step == Step::Join).then_some(joiner),
         formula_bytes: index_bytes.max(target.data.index_bytes()) + step.buffer_bytes(),
-        waits,
+        waits: Some(waits),
         outcome: target.member().check_running().and(outcome),
     })
 }

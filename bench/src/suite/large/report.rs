@@ -31,7 +31,8 @@ pub(super) struct Row {
     pub(super) joiner: Option<Cost>,
     /// The memory that the manual's formula gives.
     pub(super) formula_bytes: u64,
-    pub(super) waits: Waits,
+    /// `None` if no member serves during the step.
+    pub(super) waits: Option<Waits>,
     /// The step's note, or the reason why it failed.
     pub(super) outcome: anyhow::Result<String>,
 }
@@ -46,10 +47,16 @@ pub(super) fn heading(plan: &Plan) -> String {
     } = plan;
     format!(
         "{server}: one member, {keys} keys with random values of {value_bytes} B\n\
+         The steps from restore on have compressible values instead, which were put in scattered key order.\n\
          The columns put, get and event are the light client's longest waits.\n\n{}\n|---|{}---|",
         line("step", COLUMNS.map(str::to_owned), "note"),
         "--:|".repeat(COLUMNS.len())
     )
+}
+
+/// Returns the line of a step that the server has no command for.
+pub(super) fn skipped(step: Step) -> String {
+    line(step.name(), [], "skipped: only Kelson has this command")
 }
 
 /// Returns the line of a step whose preparation failed.
@@ -73,18 +80,11 @@ impl Row {
 
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Waits {
-            put,
-            get,
-            event,
-            errors,
-        } = self.waits;
-        let waits = [put, get, event].map(|wait| wait.as_millis().to_string());
-        let cells = self
-            .cost_cells(self.member)
-            .into_iter()
-            .chain(waits)
-            .chain([errors.to_string()]);
+        let waits = self.waits.into_iter().flat_map(|waits| {
+            let times = [waits.put, waits.get, waits.event].map(|wait| wait.as_millis().to_string());
+            times.into_iter().chain([waits.errors.to_string()])
+        });
+        let cells = self.cost_cells(self.member).into_iter().chain(waits);
         let note = match &self.outcome {
             Ok(note) => note.clone(),
             Err(error) => format!("FAILED: {error:#}"),

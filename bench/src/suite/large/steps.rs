@@ -43,12 +43,23 @@ pub(crate) enum Step {
     Revoke,
     Restart,
     Crash,
+    /// A step of a recovery, which [`super::recovery`] measures on a member of its own.
+    Recovery(Outage),
+}
+
+/// A command during which a cluster is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outage {
+    Restore,
+    Export,
+    Leave,
+    Adopt,
 }
 
 impl Step {
-    /// Every step, in the order of execution. Restarts come last, because Kelson then verifies all rows in
-    /// the background, which would count toward the bytes that later steps read.
-    pub(crate) const ALL: [Self; 11] = [
+    /// Every step, in the order of execution. Restarts come last on the first member, because Kelson then
+    /// verifies all rows in the background, which would count toward the bytes that later steps read.
+    pub(crate) const ALL: [Self; 15] = [
         Self::Load,
         Self::Hash,
         Self::Snapshot,
@@ -60,6 +71,10 @@ impl Step {
         Self::Revoke,
         Self::Restart,
         Self::Crash,
+        Self::Recovery(Outage::Restore),
+        Self::Recovery(Outage::Export),
+        Self::Recovery(Outage::Leave),
+        Self::Recovery(Outage::Adopt),
     ];
 
     /// Returns the step's name in `--steps` and in the report.
@@ -76,6 +91,10 @@ impl Step {
             Self::Revoke => "revoke",
             Self::Restart => "restart",
             Self::Crash => "crash",
+            Self::Recovery(Outage::Restore) => "restore",
+            Self::Recovery(Outage::Export) => "export",
+            Self::Recovery(Outage::Leave) => "leave",
+            Self::Recovery(Outage::Adopt) => "adopt",
         }
     }
 
@@ -141,6 +160,7 @@ impl Step {
                 restart(target, Signal::TERM).await
             }
             Self::Crash => restart(target, Signal::KILL).await,
+            Self::Recovery(_) => anyhow::bail!("{} needs a stopped member", self.name()),
         }
     }
 }
@@ -177,7 +197,11 @@ async fn count(channel: &Channel, request: RangeRequest) -> anyhow::Result<(u64,
     Ok((response.count.try_into()?, revision_of(response.header)?))
 }
 
-async fn put(target: &mut Target, numbers: impl Iterator<Item = u64>, lease: i64) -> anyhow::Result<()> {
+pub(super) async fn put(
+    target: &mut Target,
+    numbers: impl Iterator<Item = u64>,
+    lease: i64,
+) -> anyhow::Result<()> {
     target
         .data
         .put(&target.channel, numbers, lease, &target.meter.bar)

@@ -15,6 +15,7 @@ use crate::client::rpc;
 use crate::cluster::server::Server;
 use crate::cluster::setup::Setup;
 use crate::cluster::{Cluster, page_cache};
+use crate::workload::values::Values;
 
 /// A generous estimate of the space that a row takes besides its value.
 const ROW_OVERHEAD_BYTES: u64 = 200;
@@ -29,7 +30,7 @@ pub(super) struct Target {
     pub(super) meter: Meter,
     /// The revision after the latest writes of a preparation.
     pub(super) prepared_revision: i64,
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     joiner: Option<Cluster>,
     directory: PathBuf,
 }
@@ -48,17 +49,21 @@ impl Target {
         meter.reset(cluster.first_member().process()?)?;
         Ok(Self {
             channel: cluster.first_member().connect().await?,
-            data: Data {
-                keys: plan.keys,
-                value_bytes: plan.value_bytes,
-                ..Data::default()
-            },
+            data: Data::new(plan.keys, plan.value_bytes, Values::Random),
             meter,
             prepared_revision: 0,
             cluster,
             joiner: None,
             directory: plan.directory.clone(),
         })
+    }
+
+    /// Replaces the member by an empty one, for `values` of another kind.
+    pub(super) async fn replace_member(&mut self, plan: &Plan, values: Values) -> anyhow::Result<()> {
+        self.member().end(Signal::KILL).await?;
+        *self = Self::start(plan, self.meter.clone()).await?;
+        self.data.values = values;
+        Ok(())
     }
 
     /// Returns the loaded member.

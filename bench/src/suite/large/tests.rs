@@ -97,10 +97,11 @@ async fn every_step_is_measured() {
     result.unwrap();
     assert_eq!(
         column(&rows, 0).join(" "),
-        "load hashkv snapshot join joiner compact defrag delete old-page revoke restart crash"
+        "load hashkv snapshot join joiner compact defrag delete old-page revoke restart crash restore export leave adopt"
     );
+    // The commands of a recovery can end before their first sample.
     assert!(
-        column(&rows, 4)
+        column(&rows[..12], 4)
             .iter()
             .all(|peak| peak.parse::<u64>().unwrap() > 0)
     );
@@ -131,6 +132,21 @@ async fn selected_steps_go_on_after_a_dead_member_and_a_failed_step() {
     assert_eq!(result.unwrap_err().to_string(), "failed steps: revoke");
     assert_eq!(column(&rows, 0), ["load", "old-page", "revoke", "crash"]);
     assert!(column(&rows, 11)[2].contains("lease already exists"));
+}
+
+#[test]
+fn the_scattered_order_has_every_key_once() {
+    for keys in [100, 1000, 1024, 2310] {
+        let data = data::Data::new(keys, 1, crate::workload::values::Values::Compressible);
+        let mut numbers = Vec::from_iter(data.scattered());
+        assert!(
+            numbers
+                .windows(2)
+                .all(|pair| pair[0].abs_diff(pair[1]) > keys / 4)
+        );
+        numbers.sort_unstable();
+        assert!(numbers.into_iter().eq(0..keys));
+    }
 }
 
 #[tokio::test(start_paused = true)]
