@@ -8,6 +8,7 @@ mod level_2;
 mod level_3;
 mod level_4;
 mod member;
+mod recovery;
 mod report;
 mod since_0_3_0;
 mod v0_2_0;

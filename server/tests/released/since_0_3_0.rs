@@ -14,7 +14,7 @@ use crate::released::report::{report, revision_in};
 use crate::released::{archive, assert_same};
 
 const RELEASE_0_3_0: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.3.0/data.tar.gz");
-const RELEASE_0_4_0: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.4.0/data.tar.gz");
+pub const RELEASE_0_4_0: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.4.0/data.tar.gz");
 
 const LEASE: LeaseGrantRequest = LeaseGrantRequest { id: 7, ttl: 1 << 30 };
 
