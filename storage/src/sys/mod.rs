@@ -5,7 +5,8 @@
 pub mod budget;
 pub mod crc32c;
 pub(crate) mod discard;
-pub(crate) mod parallel;
+#[doc(hidden)]
+pub mod parallel;
 pub mod pass_thread;
 pub(crate) mod prefetch;
 pub mod throttle;

@@ -1,4 +1,4 @@
-//! Spreads one read that a caller waits for over a few threads.
+//! Spreads work that a caller waits for over a few threads.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,6 +13,28 @@ pub(crate) const BYTES_MIN: u64 = if cfg!(test) { 1 } else { 8 * 1024 * 1024 };
 /// A sort by value of compressible rows takes 0.59 times etcd's time with several threads, and 1.26 times
 /// with one.
 const THREADS_MAX: usize = 4;
+
+/// Runs `helper` on a thread called `name` while `own` runs on this one, and returns both results. If no
+/// thread can be started, `helper` runs after `own`.
+pub fn both<A: Send, B>(name: &str, helper: impl FnOnce() -> A + Send, own: impl FnOnce() -> B) -> (A, B) {
+    let helper = Mutex::new(Some(helper));
+    let help = || helper.lock().take().expect("only one thread runs the helper")();
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new()
+            .name(name.to_owned())
+            .spawn_scoped(scope, help);
+        let own = own();
+        match thread {
+            Ok(thread) => (
+                thread
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                own,
+            ),
+            Err(_) => (help(), own),
+        }
+    })
+}
 
 /// Returns the result of `work` for each of `parts`, in their order. Helper threads are called `name`.
 pub(crate) fn map<P: Sync, T: Send>(name: &str, parts: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
