@@ -32,7 +32,7 @@ use crate::tables::{LeaseCheckpoints, LeaseRow, Loader, Meta, Row, Tables, Write
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 const BATCH_ROWS_MAX: usize = 8 * 1024;
 
-/// A database file under construction. It needs the memory of the key index, 24 bytes per row and two
+/// A database file under construction. It needs the memory of the key index, 24 bytes per row and three
 /// batches. The file is not a valid checkpoint before [`Builder::finish`]; the caller removes it after an
 /// error.
 pub(crate) struct Builder {
@@ -139,7 +139,7 @@ impl Builder {
         };
         self.batch.rows.push((revision, Arc::new(row)));
         if self.batch_bytes >= BATCH_BYTES_MAX || self.batch.rows.len() >= BATCH_ROWS_MAX {
-            self.loader.write(std::mem::take(&mut self.batch))?;
+            self.loader.append(std::mem::take(&mut self.batch.rows))?;
             self.batch_bytes = 0;
         }
         Ok(Ok(()))

@@ -27,6 +27,8 @@ pub(super) struct Ledger {
     pub encoder: Encoder,
     /// The rows that have been deleted since the file was opened.
     pub deleted: Counts,
+    /// The stored form of the rows of the write in progress, if they were packed in advance.
+    pub packed: Option<std::vec::IntoIter<Packed>>,
 }
 
 impl Ledger {
@@ -35,7 +37,17 @@ impl Ledger {
             counts,
             encoder,
             deleted: Counts::default(),
+            packed: None,
         }
+    }
+
+    /// Returns the stored form of `rows`, which are the next rows of the write in progress.
+    fn pack(&mut self, rows: &[NewRow]) -> Vec<Packed> {
+        let Some(packed) = &mut self.packed else {
+            return self.encoder.pack(rows);
+        };
+        assert!(packed.len() >= rows.len(), "some rows were not packed");
+        packed.take(rows.len()).collect()
     }
 
     fn row_added(&mut self, value: &[u8]) {
@@ -265,7 +277,7 @@ fn append_rows(
     let mut end = table.upper_bound_mut(Bound::<RevisionKey>::Unbounded)?;
     let mut pieces_end = pieces.upper_bound_mut(Bound::<PieceKey>::Unbounded)?;
     let mut value = Vec::new();
-    for ((revision, _), Packed { head, payload }) in rows.iter().zip(ledger.encoder.pack(rows)) {
+    for ((revision, _), Packed { head, payload }) in rows.iter().zip(ledger.pack(rows)) {
         let key = revision.to_bytes();
         let in_pieces = row::encode_entry(*revision, head, &payload, &mut value);
         end.insert_before(&key, value.as_slice())?;
@@ -286,7 +298,7 @@ fn insert_rows(
     ledger: &mut Ledger,
 ) -> Result<(), redb::Error> {
     let mut value = Vec::new();
-    for ((revision, _), Packed { head, payload }) in rows.iter().zip(ledger.encoder.pack(rows)) {
+    for ((revision, _), Packed { head, payload }) in rows.iter().zip(ledger.pack(rows)) {
         let key = revision.to_bytes();
         let in_pieces = row::encode_entry(*revision, head, &payload, &mut value);
         ledger.row_added(&value);

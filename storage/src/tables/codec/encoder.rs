@@ -36,7 +36,7 @@ pub(in crate::tables) struct Encoder {
     ignores_level: bool,
     /// Whether the write in progress, or else the newest one, compresses.
     compresses: bool,
-    active_dictionary: Option<CDict<'static>>,
+    active_dictionary: Option<Arc<CDict<'static>>>,
     /// The content of each dictionary of the file, so that an earlier one can become active again.
     contents: BTreeMap<u8, Vec<u8>>,
     dictionaries_max: usize,
@@ -44,6 +44,29 @@ pub(in crate::tables) struct Encoder {
     unwritten: Vec<(u8, Vec<u8>)>,
     trainer: Trainer,
     packer: Packer,
+}
+
+/// All that is needed to compress and encrypt one batch, so that this can happen without the write lock.
+pub(in crate::tables) struct Packing {
+    packer: Packer,
+    compresses: bool,
+    dictionary: Option<(u8, Arc<CDict<'static>>)>,
+    key: Option<(u8, Arc<Key>)>,
+}
+
+impl Packing {
+    /// Returns the stored form of each of `rows`.
+    pub(in crate::tables) fn pack(&mut self, rows: &[NewRow]) -> Vec<Packed> {
+        let method = Method {
+            compresses: self.compresses,
+            dictionary: self
+                .dictionary
+                .as_ref()
+                .map(|(number, dictionary)| (*number, &**dictionary)),
+            key: self.key.as_ref().map(|(slot, key)| (*slot, key)),
+        };
+        self.packer.pack(rows, method)
+    }
 }
 
 impl Encoder {
@@ -96,7 +119,7 @@ impl Encoder {
             let digested = DDict::try_create(&content).ok_or_else(corrupt)?;
             decoder.dictionaries.insert(number, Arc::new(digested));
             if number == file.active_dictionary {
-                active_dictionary = Some(CDict::try_create(&content, LEVEL).ok_or_else(corrupt)?);
+                active_dictionary = Some(Arc::new(CDict::try_create(&content, LEVEL).ok_or_else(corrupt)?));
             }
             contents.insert(number, content);
         }
@@ -145,23 +168,35 @@ impl Encoder {
 
     /// Returns the stored form of each of `rows`. It may first choose another dictionary for them.
     pub(in crate::tables) fn pack(&mut self, rows: &[NewRow]) -> Vec<Packed> {
+        let mut packing = self.begin_packing(rows);
+        let packed = packing.pack(rows);
+        self.end_packing(packing, rows, &packed);
+        packed
+    }
+
+    /// Chooses how `rows` are stored. Until they are written, only rows that were packed earlier may be
+    /// written, and only one further batch may begin. Their dictionary could otherwise be deleted as unused.
+    pub(in crate::tables) fn begin_packing(&mut self, rows: &[NewRow]) -> Packing {
         self.file.has_skipped_rows |= !self.compresses && !rows.is_empty();
         if self.compresses {
             self.choose_dictionary(rows);
         }
-        let key = self.active_key();
-        let method = Method {
+        Packing {
+            packer: std::mem::take(&mut self.packer),
             compresses: self.compresses,
-            dictionary: Some(self.file.active_dictionary).zip(self.active_dictionary.as_ref()),
-            key: Some(self.file.active_slot).zip(key.as_ref()),
-        };
-        let packed = self.packer.pack(rows, method);
-        if self.compresses {
+            dictionary: Some(self.file.active_dictionary).zip(self.active_dictionary.clone()),
+            key: Some(self.file.active_slot).zip(self.active_key()),
+        }
+    }
+
+    /// Records that `packing` has turned `rows` into `packed`.
+    pub(in crate::tables) fn end_packing(&mut self, packing: Packing, rows: &[NewRow], packed: &[Packed]) {
+        if packing.compresses {
             let plain = rows.iter().map(|(_, row)| row.kv.len() as u64).sum();
             self.trainer
                 .record(plain, packed.iter().map(|row| row.payload.len() as u64).sum());
         }
-        packed
+        self.packer = packing.packer;
     }
 
     fn active_key(&self) -> Option<Arc<Key>> {
@@ -180,7 +215,7 @@ impl Encoder {
             Some(Choice::Existing(number)) => {
                 if let Some(compressing) = CDict::try_create(&self.contents[&number], LEVEL) {
                     self.file.active_dictionary = number;
-                    self.active_dictionary = Some(compressing);
+                    self.active_dictionary = Some(Arc::new(compressing));
                 }
             }
             None => {}
@@ -208,7 +243,7 @@ impl Encoder {
             .insert(number, Arc::new(decompressing));
         self.file.dictionaries.insert(number, 0);
         self.file.active_dictionary = number;
-        self.active_dictionary = Some(compressing);
+        self.active_dictionary = Some(Arc::new(compressing));
     }
 
     /// Counts the row with the table value `value` as added (`change` 1) or removed (`change` -1).

@@ -17,7 +17,9 @@ use crate::revision::Revision;
 use crate::tables::engine::{DICTIONARIES, META, REVISIONS, STATE};
 use crate::tables::schema::envelope::FileEncoding;
 use crate::tables::schema::row::{self, Entry, Head};
-use crate::tables::{LeaseRow, Meta, Rewrite, RewriteError, Row, Tables, WriteBatch, remove_leftovers};
+use crate::tables::{
+    LeaseRow, Loader, Meta, Rewrite, RewriteError, Row, Tables, WriteBatch, remove_leftovers,
+};
 use crate::testing::{DiskError, FaultyDisk, Random, Recording};
 
 const DATABASE: &str = "/data/db";
@@ -274,6 +276,33 @@ fn a_database_at_the_limit_of_dictionaries_needs_no_rewrite_and_reuses_them() {
     let file = file_encoding(&tables);
     assert_eq!((file.dictionaries.len(), file.active_dictionary), (16, 3));
     model.check(&tables);
+}
+
+/// The dictionary changes while rows that need the previous one wait to be written.
+#[test]
+fn rows_that_are_compressed_ahead_of_their_write_keep_their_dictionaries() {
+    for keyring in [Keyring::default(), encrypting_with(&[1])] {
+        let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
+        let source = open(&FaultyDisk::new(), Compression::Off, Keyring::default()).unwrap();
+        disk.create_directory(Path::new("/data")).unwrap();
+        let encoded = EncodedDisk::over(disk.clone(), Encoding::new(true, keyring.clone()));
+        // With this cache, each batch takes several transactions.
+        let tables = Tables::create_with_cache(encoded, Path::new(DATABASE), 128 * 1024).unwrap();
+        tables.compress_at_any_level();
+        let mut loader = Loader::new(tables);
+        for kind in [1, 2, 1] {
+            for _ in 0..12 {
+                loader
+                    .append(model.write(&source, kind, 50, Vec::new()).rows)
+                    .unwrap();
+            }
+        }
+        let tables = loader.finish().unwrap();
+        model.write(&tables, 1, 5, Vec::new());
+        assert_eq!(file_encoding(&tables).dictionaries.len(), 2);
+        tables.close().unwrap();
+        model.check(&open(&disk, Compression::On, keyring).unwrap());
+    }
 }
 
 #[test]
