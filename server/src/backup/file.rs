@@ -10,6 +10,7 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::Database;
 use kelson_storage::sys::crc32c::Crc32c;
+use kelson_storage::sys::parallel;
 
 use crate::base::platform::platform;
 
@@ -58,12 +59,28 @@ impl SnapshotFile {
             .map_err(|error| Fault::io("sync", &self.part, error))?;
         let database = Database::open(&ReadOnlyDisk::new(), &self.part)?;
         database.verify_digest(progress)?;
-        database.leases()?;
-        let mut changes = database.changes();
-        while changes.next_change()?.is_some() {
-            progress(database.bytes() + changes.bytes_read());
-        }
+        check_rows(&database, &mut |bytes| progress(database.bytes() + bytes))?;
         self.rename()
+    }
+
+    /// As [`SnapshotFile::commit`], on two threads, for a command that an outage waits for. `read` must read
+    /// all rows and leases. The other thread verifies the digest, or compares a file that has no digest with
+    /// what was written.
+    pub(crate) fn commit_with<T>(
+        mut self,
+        read: impl FnOnce(&Database) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        self.sync()
+            .map_err(|error| Fault::io("sync", &self.part, error))?;
+        let database = Database::open(&ReadOnlyDisk::new(), &self.part)?;
+        let verify = || match database.has_digest() {
+            true => database.verify_digest(&mut |_| ()),
+            false => self.compare_checksum(),
+        };
+        let (verified, result) = parallel::both("kelson-verify", verify, || read(&database));
+        // A file that differs from what was written explains any error of `read`.
+        let result = verified.and(result)?;
+        self.rename().map(|()| result)
     }
 
     /// As [`SnapshotFile::commit`] for an encrypted snapshot, which can only be compared with what was
@@ -71,6 +88,12 @@ impl SnapshotFile {
     pub(crate) fn commit_opaque(mut self) -> Result<(), Fault> {
         self.sync()
             .map_err(|error| Fault::io("sync", &self.part, error))?;
+        self.compare_checksum()?;
+        self.rename()
+    }
+
+    /// Checks that the file holds what was written.
+    fn compare_checksum(&self) -> Result<(), Fault> {
         let failed = |error| Fault::io("read", &self.part, error);
         let (mut stored, mut checksum) = (
             BufReader::with_capacity(512 * 1024, File::open(&self.part).map_err(failed)?),
@@ -84,7 +107,7 @@ impl SnapshotFile {
         if checksum != self.checksum {
             return Err(Fault::damaged(&self.part, 0, "it differs from what was written"));
         }
-        self.rename()
+        Ok(())
     }
 
     fn rename(self) -> Result<(), Fault> {
@@ -108,6 +131,16 @@ impl SnapshotFile {
     fn evict(&self) {
         platform().evict_from_page_cache(&self.file);
     }
+}
+
+/// Reads and thereby validates all leases and rows of `database`. `progress` receives the bytes read so far.
+pub(crate) fn check_rows(database: &Database, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
+    database.leases()?;
+    let mut changes = database.changes();
+    while changes.next_change()?.is_some() {
+        progress(changes.bytes_read());
+    }
+    Ok(())
 }
 
 /// Creates the file at `path`, with a lock that tells other processes that it is in use.
@@ -177,6 +210,8 @@ impl Drop for SnapshotFile {
 
 #[cfg(test)]
 mod tests {
+    use kelson_storage::bbolt::Writer;
+
     use super::*;
 
     #[test]
@@ -190,6 +225,44 @@ mod tests {
         assert!(refusal.contains("another process is writing"), "{refusal}");
         first.commit_opaque().unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"first");
+    }
+
+    /// The changed byte is padding, which only the digest or the checksum covers.
+    #[test]
+    fn a_file_that_has_changed_on_the_disk_is_refused_with_and_without_a_digest() {
+        use std::os::unix::fs::FileExt;
+
+        let mut bytes = Vec::new();
+        let write = |mut writer: Writer<&mut Vec<u8>>| {
+            writer
+                .end_bucket(b"key")
+                .and_then(|()| writer.end_bucket(b"meta"))
+                .and_then(|()| writer.finish())
+        };
+        let mut measure = Writer::measure();
+        measure
+            .end_bucket(b"key")
+            .and_then(|()| measure.end_bucket(b"meta"))
+            .unwrap();
+        write(Writer::new(&mut bytes, measure.finish().unwrap()).unwrap()).unwrap();
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &bytes);
+        for (digest, is_changed) in [
+            (&[][..], false),
+            (&[], true),
+            (digest.as_ref(), false),
+            (digest.as_ref(), true),
+        ] {
+            let scratch = tempfile::tempdir().unwrap();
+            let mut file = SnapshotFile::create(&scratch.path().join("backup.db")).unwrap();
+            file.write_all(&[&bytes, digest].concat()).unwrap();
+            file.file.write_all_at(&[is_changed.into()], 4000).unwrap();
+            let committed = file.commit_with(|database| check_rows(database, &mut |_| ()));
+            assert_eq!(committed.is_err(), is_changed, "{committed:?}");
+            assert_eq!(
+                fs::read_dir(scratch.path()).unwrap().count(),
+                usize::from(!is_changed)
+            );
+        }
     }
 
     #[test]

@@ -19,3 +19,4 @@ pub(crate) mod socket;
 pub mod version;
 pub(crate) mod woken;
 pub(crate) mod workers;
+pub(crate) mod write_behind;

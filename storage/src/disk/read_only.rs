@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use crate::disk::os::{RealDisk, lock_for_reading};
 use crate::disk::{Disk, DiskFile};
@@ -126,7 +126,7 @@ impl Disk for ReadOnlyDisk {
 struct KeptFile {
     /// None for a file that exists in memory only.
     real: Option<File>,
-    changes: Mutex<Changes>,
+    changes: RwLock<Changes>,
 }
 
 #[derive(Debug, Default)]
@@ -143,7 +143,7 @@ impl KeptFile {
         let length = real.metadata()?.len();
         Ok(Self {
             real: Some(real),
-            changes: Mutex::new(Changes {
+            changes: RwLock::new(Changes {
                 length,
                 real_length: length,
                 pages: BTreeMap::new(),
@@ -187,7 +187,7 @@ fn place(offset: u64) -> usize {
 
 impl DiskFile for KeptFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let changes = self.changes.lock();
+        let changes = self.changes.read();
         if offset + buffer.len() as u64 > changes.length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -198,7 +198,7 @@ impl DiskFile for KeptFile {
         if data.is_empty() {
             return Ok(());
         }
-        let mut changes = self.changes.lock();
+        let mut changes = self.changes.write();
         let mut rest = data;
         let mut at = offset;
         while !rest.is_empty() {
@@ -218,11 +218,11 @@ impl DiskFile for KeptFile {
     }
 
     fn length(&self) -> io::Result<u64> {
-        Ok(self.changes.lock().length)
+        Ok(self.changes.read().length)
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        let mut changes = self.changes.lock();
+        let mut changes = self.changes.write();
         if length < changes.length {
             changes.real_length = changes.real_length.min(length);
             let boundary = length / PAGE_BYTES as u64;
