@@ -206,9 +206,15 @@ impl MeasuredExport {
     /// Runs the second pass, which writes the database and then its digest to `output`, in small writes.
     pub fn write(self, output: &mut dyn Write) -> Result<(), ExportError> {
         let mut hashing = Hashing::new(output);
-        let writer = Writer::new(&mut hashing, self.layout)?;
-        let rows = self.export.txn.rows(Revision::default())?;
-        self.export.write_buckets(writer, rows, &mut |_| Ok(()))?;
+        self.write_without_digest(&mut hashing)?;
         Ok(hashing.finish()?)
+    }
+
+    /// As [`MeasuredExport::write`], but writes only the database, and does not flush `output`.
+    #[doc(hidden)]
+    pub fn write_without_digest(self, output: &mut dyn Write) -> Result<(), ExportError> {
+        let writer = Writer::new(output, self.layout)?;
+        let rows = self.export.txn.rows(Revision::default())?;
+        self.export.write_buckets(writer, rows, &mut |_| Ok(())).map(drop)
     }
 }

@@ -54,10 +54,16 @@ impl Seed {
     /// Writes the database with the data of the snapshot `source`, and then its digest, as an
     /// [export](super::Export::for_seed) does. It reads `source` twice.
     pub fn write_database(&self, source: &Database, output: &mut dyn Write) -> Result<(), ExportError> {
-        let layout = self.copy(source, Writer::measure())?;
         let mut hashing = Hashing::new(output);
-        self.copy(source, Writer::new(&mut hashing, layout)?)?;
+        self.write_without_digest(source, &mut hashing)?;
         Ok(hashing.finish()?)
+    }
+
+    /// As [`Seed::write_database`], but writes only the database, and does not flush `output`.
+    #[doc(hidden)]
+    pub fn write_without_digest(&self, source: &Database, output: &mut dyn Write) -> Result<(), ExportError> {
+        let layout = self.copy(source, Writer::measure())?;
+        self.copy(source, Writer::new(output, layout)?).map(drop)
     }
 
     /// Returns the name and the content of the `.snap` file. `v2_store` is the JSON from which etcd 3.4 and

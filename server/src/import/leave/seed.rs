@@ -1,7 +1,7 @@
 //! Stages the files of a member of a new etcd cluster, and derives that cluster's id. All calls block.
 
 use std::fs::File;
-use std::io::{BufWriter, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -14,11 +14,9 @@ use serde_json::{Map, Value, json};
 
 use super::left::Left;
 use crate::backup::file::SnapshotFile;
+use crate::base::write_behind::write_behind;
 use crate::data::data_dir::Identity;
 use crate::import::staging::{Staging, sync_directory};
-
-/// Size of the writes of the database, in bytes.
-const BUFFER_BYTES: usize = 512 * 1024;
 
 /// The data that etcd starts with.
 pub(super) enum Data<'a> {
@@ -45,8 +43,8 @@ pub(super) fn stage(
         seed.add_member(member.id, member.is_learner, json.to_string().into_bytes());
     }
     origin.removed_members.iter().for_each(|id| seed.add_removed(*id));
-    let database = write_database(&staging.database(), data, &seed)?;
-    let content = content_digest(&database, &mut |_| ())?;
+    let content = write_database(&staging.database(), data, &seed)?;
+    let database = Database::open(&ReadOnlyDisk::new(), &staging.database())?;
     let left = Left {
         member_id: identity.member_id,
         cluster_id: cluster_id(content, origin, identity.cluster_id),
@@ -64,28 +62,22 @@ pub(super) fn stage(
     Ok(left)
 }
 
-/// Writes the database, reads it back, and cuts off the digest that this has needed.
-fn write_database(path: &Path, data: Data<'_>, seed: &Seed) -> Result<Database, Fault> {
+/// Writes the database durably. Returns the digest of its content, as it is read back from the disk.
+fn write_database(path: &Path, data: Data<'_>, seed: &Seed) -> Result<u128, Fault> {
     let mut file = SnapshotFile::create(path)?;
     let write = |output: &mut dyn Write| match data {
         Data::Own(export) => export
             .for_seed(seed.clone())
             .measure(&mut |_| Ok(()))?
-            .write(output),
-        Data::File(source) => seed.write_database(source, output),
+            .write_without_digest(output),
+        Data::File(source) => seed.write_without_digest(source, output),
     };
-    let written = write(&mut BufWriter::with_capacity(BUFFER_BYTES, &mut file));
+    let written = write_behind(&mut file, write).unwrap_or_else(|error| Err(error.into()));
     written.map_err(|error| match error {
         ExportError::Read(fault) => fault,
         ExportError::Write(error) => file.write_failed(error),
     })?;
-    file.commit(&mut |_| ())?;
-    let database = Database::open(&ReadOnlyDisk::new(), path)?;
-    let cut = |file: File| file.set_len(database.bytes()).and_then(|()| file.sync_all());
-    let file = File::options().write(true).open(path);
-    file.and_then(cut)
-        .map_err(|error| Fault::io("truncate", path, error))?;
-    Ok(database)
+    file.commit_with(|database| content_digest(database, &mut |_| ()))
 }
 
 fn write_file(directory: &Path, (name, content): (String, Vec<u8>)) -> Result<(), Fault> {
