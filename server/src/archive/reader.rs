@@ -26,9 +26,9 @@
 //!
 //! # Memory and verification
 //!
-//! No part of a file is used before its checksum has been verified. Memory holds the keys, up to [`PREFETCH`]
-//! compressed segments and one decompressed segment. The base and all values are kept in unnamed temporary
-//! files, so an archive can be much larger than the memory.
+//! No part of a file is returned before its checksum has been verified. Memory holds the keys, up to
+//! [`PREFETCH`] compressed segments and one decompressed segment. The base and all values are kept in unnamed
+//! temporary files, so an archive can be much larger than the memory.
 
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -39,6 +39,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use kelson_storage::archive::{Records, SEGMENT_BYTES_MAX};
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::{Database, KeyFilter, Merge, MergeError};
+use kelson_storage::sys::parallel;
 
 use super::bucket::Bucket;
 use super::catalog::Catalog;
@@ -46,6 +47,7 @@ use super::name::{Content, File};
 use super::route::{Route, Target};
 use crate::backup::space::free_bytes;
 use crate::base::envelope::{self, Identities};
+use crate::base::write_behind::write_behind;
 
 /// The number of segments that are fetched concurrently.
 const PREFETCH: usize = 16;
@@ -216,8 +218,12 @@ impl Reader {
         let disk = ReadOnlyDisk::with_file(name, unpacked).map_err(unwritable)?;
         let load = |scratch| {
             let snapshot = Database::open(&disk, name)?;
-            snapshot.verify_digest(&mut |_| ())?;
-            Merge::new(&snapshot, scratch, filter.clone(), &mut |_| ())
+            let verify = || snapshot.verify_digest(&mut |_| ());
+            let load = || Merge::new(&snapshot, scratch, filter.clone(), &mut |_| ());
+            let (verified, merge) = parallel::both("kelson-verify", verify, load);
+            // A wrong digest explains any error of the merge.
+            verified?;
+            merge
         };
         let merge = load(self.scratch_file()?).map_err(|error| self.merge_failed(file, error))?;
         // The route was chosen by file names alone, so check that the content matches the name.
@@ -315,19 +321,21 @@ impl Reader {
             .ok()
             .filter(|free| *free > 0)
             .map_or(u64::MAX, |free| free / 2);
-        loop {
+        let copy = |output: &mut dyn Write| loop {
             let read = content
                 .read(&mut buffer)
                 .map_err(|why| ReadError::of(file, why))?;
             if read == 0 {
-                return Ok(unpacked);
+                return Ok(());
             }
             let full = || self.scratch_failed(&io::ErrorKind::StorageFull.into());
             room = room.checked_sub(read as u64).ok_or_else(full)?;
-            unpacked
+            output
                 .write_all(&buffer[..read])
                 .map_err(|error| self.scratch_failed(&error))?;
-        }
+        };
+        let copied = write_behind(&mut unpacked, copy).map_err(|error| self.scratch_failed(&error))?;
+        copied.map(|()| unpacked)
     }
 
     fn scratch_file(&self) -> Result<std::fs::File, ReadError> {

@@ -1,11 +1,12 @@
 //! `kelson archive export`: writes an etcd snapshot of one moment.
 
-use std::io::{BufWriter, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use super::source::{self, Source};
 use crate::archive::time;
-use crate::backup::file::SnapshotFile;
+use crate::backup::file::{SnapshotFile, check_rows};
+use crate::base::write_behind::write_behind;
 use crate::cli::backup::destination;
 use crate::cli::common::arguments::Arguments;
 use crate::cli::common::command::{Command, Takes};
@@ -38,12 +39,14 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let merge = &restored.merge;
     let write = |file: &mut SnapshotFile| {
         let bytes = merge.snapshot_bytes()?;
-        let counting_writer = progress::Counted::new(file, progress::bar("writing", bytes));
-        merge.write_snapshot(&mut BufWriter::with_capacity(512 * 1024, counting_writer))?;
+        let bar = progress::bar("writing", bytes);
+        write_behind(file, |output| {
+            merge.write_snapshot(&mut progress::Counted::new(output, bar))
+        })??;
         Ok(bytes)
     };
     let bytes = write(&mut file).map_err(|error| file.write_failed(error))?;
-    file.commit(&mut progress::bar("verifying", 2 * bytes))?;
+    file.commit_with(|database| check_rows(database, &mut progress::bar("verifying", bytes)))?;
     let revision = merge.revision();
     let keys = merge.key_count();
     let time = time::format(restored.time_ms);
