@@ -11,14 +11,16 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::task::JoinSet;
 
+use super::kubernetes;
 use crate::client::connection;
 use crate::client::rpc;
 use crate::cluster::Cluster;
 use crate::cluster::binary::on_path;
-use crate::cluster::setup::Setup;
+use crate::cluster::setup::{Extras, Setup};
 use crate::workload::apiserver::Apiserver;
 use crate::workload::kv::{self, Length, Load, Work};
 use crate::workload::list::{self, ListMode};
+use crate::workload::values::Values;
 use crate::workload::watch::{Fanout, Watching};
 
 /// How long members do each kind of work. Longer: nothing is learned that is not known after some thousands
@@ -110,6 +112,7 @@ pub async fn build(directory: &Path, falls_back: bool, is_static: bool) -> anyho
         )
         .await?;
     }
+    work_for_many_nodes(&server, &directory).await?;
     let merged = run(Command::new(tool)
         .args(["merge", "--output"])
         .arg(&profile)
@@ -139,6 +142,34 @@ async fn work_for_kubernetes(server: &Path, setup: Setup, directory: &Path) -> a
     }
     drop(pods);
     cluster.stop().await
+}
+
+/// Runs a cluster under the requests of a large Kubernetes cluster. Only this load has many compressible
+/// commands in one entry, leases that expire with their keys, and compactions during the writes. Its watchers
+/// ask for previous values.
+async fn work_for_many_nodes(server: &Path, directory: &Path) -> anyhow::Result<()> {
+    let server = server.to_string_lossy();
+    let plan = kubernetes::Plan {
+        servers: Vec::new(),
+        nodes: 20_000,
+        pods: 50_000,
+        pods_per_second: 100.0,
+        // Pods are deleted after 31 s.
+        time: Duration::from_secs(45),
+        event_ttl: Duration::from_secs(5),
+        compaction: Duration::from_secs(10),
+        members: 3,
+        mutual_tls: true,
+        extras: Extras::default(),
+        values: Values::Compressible,
+        maintenance: false,
+        preload_bytes: 0,
+        backup: false,
+        restart: false,
+        directory: directory.to_owned(),
+    };
+    println!("  the requests of {} nodes", plan.nodes);
+    kubernetes::live("training", &server, &plan).await?.stop().await
 }
 
 /// Runs a cluster under load. Members write what they have counted when they end in order.

@@ -53,7 +53,8 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
+/// Runs `plan` on `binary`, and returns the cluster while it still runs.
+pub(super) async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::start_with(binary, plan.setup(), &plan.directory).await?;
     let balancer = Balancer::connect(&cluster.endpoints(), CONNECTIONS).await?;
     let api = Arc::new(Api::new(balancer, plan));
@@ -122,7 +123,7 @@ async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Result<()> {
         !plan.maintenance || errors == 0,
         "{errors} requests or watches failed under maintenance"
     );
-    Ok(())
+    Ok(cluster)
 }
 
 /// Reads every resource in pages at the same time, as the caches of an apiserver do that starts.
