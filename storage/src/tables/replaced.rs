@@ -62,8 +62,8 @@ impl Replaced {
         is_private && self.truncate().unwrap_or(false)
     }
 
-    /// Frees a part of one of `files`, and some more parts while `is_short` says that the disk is nearly full.
-    /// Returns whether it freed any.
+    /// Frees a part of one of `files`, and some more parts while `is_short` says that the disk is nearly
+    /// full. Returns whether it freed any.
     pub(crate) fn shrink_any(files: &mut [Self], is_short: impl Fn() -> bool) -> bool {
         let mut steps = 0;
         while steps < URGENT_STEPS_MAX && (steps == 0 || is_short()) && files.iter_mut().any(Self::shrink) {
