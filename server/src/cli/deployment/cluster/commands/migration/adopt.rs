@@ -39,7 +39,8 @@ pub(crate) const COMMAND: Command = Command {
          once. Clients see a short outage. If Kelson does not become healthy, the cluster is rolled back to \
          etcd.\n\
          etcd must run under systemd, or as kubeadm's static pod. Kelson keeps etcd's user, files and paths, \
-         except with Debian's etcd package (see --in-place). DIR is a new directory. The credentials must be those of etcd's root user.",
+         except with Debian's etcd package (see --in-place). DIR is a new directory. The credentials must \
+         be those of etcd's root user.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
         Flag::value("image", "", "Kelson's image, for static pods."),
