@@ -9,6 +9,7 @@
 use std::ops::ControlFlow;
 
 use super::Tables;
+use super::engine::format::PAGE_BYTES;
 use super::schema::counts::Counts;
 use crate::error::Fault;
 use crate::revision::Revision;
@@ -22,6 +23,10 @@ const ROW_COST_BYTES: usize = 64;
 /// A copy's pages take less than this many times the bytes of its rows: two adjacent leaves hold more than
 /// one page of rows, and encryption less than doubles a row.
 const PAGE_BYTES_PER_ROW_BYTE_MAX: u64 = 4;
+
+/// The most that a copy shrinks by when a row is deleted, beyond twice the row's bytes. Even a tiny row can
+/// split a leaf in two and take a leaf of its own. The third page covers their branch pages and checksums.
+const FREED_BYTES_PER_ROW_MAX: u64 = 3 * PAGE_BYTES as u64;
 
 /// Leaf bytes per byte of branch pages and block checksums. Half-full branches take 2% of their leaves.
 const LEAF_BYTES_PER_OVERHEAD_BYTE: u64 = 40;
@@ -49,12 +54,12 @@ pub(super) struct CopySize {
     totals: Totals,
 }
 
-/// The bytes of rows that a database holds and of those that it has deleted since it was opened, and the
-/// number of its leases.
+/// What a database holds, and what it has deleted since it was opened.
 #[derive(Clone, Copy)]
 struct Totals {
     held_bytes: u64,
     deleted_bytes: u64,
+    deleted_rows: u64,
     leases: u64,
 }
 
@@ -80,9 +85,8 @@ impl RoomCheck {
         let compresses = self.measurement.compresses;
         let totals = tables.totals(compresses);
         let bytes = measured + totals.held_bytes.saturating_sub(self.began.held_bytes);
-        let deleted_bytes = totals.deleted_bytes - self.began.deleted_bytes;
         tables.writer.lock().copy_size = Some(CopySize {
-            bytes: bytes.saturating_sub(2 * deleted_bytes),
+            bytes: bytes.saturating_sub(totals.freed_since(self.began)),
             compresses,
             totals,
         });
@@ -90,13 +94,26 @@ impl RoomCheck {
     }
 }
 
+impl Totals {
+    /// Returns an upper bound on the bytes that the rows deleted since `earlier` would have taken in a copy.
+    fn freed_since(self, earlier: Self) -> u64 {
+        2 * (self.deleted_bytes - earlier.deleted_bytes)
+            + FREED_BYTES_PER_ROW_MAX * (self.deleted_rows - earlier.deleted_rows)
+    }
+
+    /// Returns the bytes of all rows that are held or were deleted. Unlike `held_bytes`, it never falls.
+    fn written_bytes(self) -> u64 {
+        self.held_bytes + self.deleted_bytes
+    }
+}
+
 impl CopySize {
     /// Returns a lower bound on the size of a copy at the totals `now`. A row that was added since the
-    /// measurement takes at least its own bytes, and a deleted row has taken at most twice its bytes.
+    /// measurement takes at least its own bytes.
     fn at_least(self, now: Totals) -> u64 {
-        let deleted_bytes = now.deleted_bytes - self.totals.deleted_bytes;
+        let added_bytes = now.written_bytes().saturating_sub(self.totals.written_bytes());
         let revoked_bytes = self.totals.leases.saturating_sub(now.leases) * LEASE_BYTES;
-        (self.bytes + now.held_bytes).saturating_sub(self.totals.held_bytes + deleted_bytes + revoked_bytes)
+        (self.bytes + added_bytes).saturating_sub(now.freed_since(self.totals) + revoked_bytes)
     }
 }
 
@@ -186,6 +203,7 @@ impl Tables {
         Totals {
             held_bytes: row_bytes(&ledger.counts, compresses),
             deleted_bytes: row_bytes(&ledger.deleted, compresses),
+            deleted_rows: ledger.deleted.rows,
             leases: ledger.counts.leases,
         }
     }

@@ -162,6 +162,29 @@ fn rows_that_are_deleted_after_they_were_measured_make_room() {
 }
 
 #[test]
+fn small_rows_that_had_a_page_each_make_room_when_they_are_deleted() {
+    const PAIRS: u64 = 500;
+    let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), TIGHT_BYTES);
+    let mut batch = deletions(0..ROWS);
+    // No two adjacent rows fit into one page.
+    for (number, bytes) in (ROWS..ROWS + 2 * PAIRS).zip([400, 3700].into_iter().cycle()) {
+        let row = Row {
+            kv: vec![7; bytes].into(),
+            ..Row::default()
+        };
+        batch.rows.push((revision(number), Arc::new(row)));
+    }
+    tables.write(&batch, true).unwrap();
+    attempt(&tables).unwrap_err();
+    let small_rows = WriteBatch {
+        deletes: (0..PAIRS).map(|pair| revision(ROWS + 2 * pair)).collect(),
+        ..WriteBatch::default()
+    };
+    tables.write(&small_rows, true).unwrap();
+    attempt(&tables).unwrap();
+}
+
+#[test]
 fn leases_that_are_revoked_after_a_refusal_make_room() {
     let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), TIGHT_BYTES);
     let (mut grants, mut revocations) = (WriteBatch::default(), WriteBatch::default());
