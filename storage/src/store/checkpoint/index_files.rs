@@ -123,7 +123,7 @@ impl Checkpointer {
         // The writer reads the history links from the live state. If a snapshot has replaced that state, they
         // no longer match the entries already written, and the file must be abandoned.
         let mut is_current = true;
-        if self.is_disk_full() {
+        if !writer.is_installed() && self.is_disk_full() {
             let full = std::io::ErrorKind::StorageFull.into();
             return self.give_up_index_file(Fault::io("write an index file in", self.directory(), full));
         }

@@ -145,6 +145,11 @@ impl Writer {
         self.revision
     }
 
+    /// Whether the file is complete and in place, so that the remaining steps only free space.
+    pub(crate) fn is_installed(&self) -> bool {
+        self.installed
+    }
+
     /// Writes the next part of the file. Returns `true` once the file is installed and its predecessor is
     /// freed. `history` gives brief access to the history.
     ///
