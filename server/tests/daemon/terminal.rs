@@ -43,8 +43,11 @@ impl Terminal {
         }
         let (keyboard, device) = open_pseudo_terminal();
         let stream = || device.try_clone().expect("a free descriptor");
+        // If the tests run as a background job or under nohup, they inherit ignored signals. The shell would
+        // pass those on, and Ctrl-C would not stop a command.
         let shell = command_in(Path::new("setsid"), directory)
-            .args(["--ctty", "bash", "--norc", "--noediting", "-i"])
+            .args(["--ctty", "env", "--default-signal"])
+            .args(["bash", "--norc", "--noediting", "-i"])
             .envs([
                 ("PS1", PROMPT),
                 ("TERM", "dumb"),
