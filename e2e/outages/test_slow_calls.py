@@ -24,6 +24,8 @@ DELAY_SECONDS = 0.02
 # The longest wait of a request, in delayed calls.
 CALLS_MAX = 200
 RUN_SECONDS = 30
+# Enough overwrites to make the database several times as large.
+GROWTH_OVERWRITES_MAX = 2000
 
 
 def encoded(data):
@@ -79,6 +81,15 @@ def longest_wait(request, pause, member, stop):
     return longest
 
 
+def grow_until_delayed(member, trace):
+    """The database file grows by doubling, so on a slow machine the load alone may never make the member call ftruncate."""
+    chance = random.Random(2)
+    for _ in range(GROWTH_OVERWRITES_MAX):
+        if "DELAYED" in trace.read_text():
+            return
+        overwrite(member, chance)
+
+
 @contextmanager
 def delayed(member, calls, trace):
     """Delays `calls` on the database of a running member. The member's start is not delayed, because it reads the whole file."""
@@ -111,6 +122,7 @@ def test_no_client_waits_for_a_batch_of_slow_calls(calls, scratch):
                 time.sleep(RUN_SECONDS / 4)
                 member.endpoint.call("/v3/kv/compaction", {"revision": revision}, 60)
                 time.sleep(RUN_SECONDS * 3 / 4)
+                grow_until_delayed(member, scratch / "trace")
             finally:
                 stop.set()
             waits = [future.result() for future in others + load]
