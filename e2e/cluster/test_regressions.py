@@ -249,3 +249,32 @@ def test_a_damaged_certificate_on_a_lost_host_blocks_no_recovery_after_a_pull(la
     expect("damaged on the host of m3", site.run("kelson cluster pull . --yes"))
     site.run("kelson cluster recover . --yes --without m3")
     assert site.run("kelson get /app/first --print-value-only --endpoints https://10.0.0.1:2379").strip() == "value"
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("command", ["replace . m3", "restore . ~/backup.db"])
+def test_a_rescue_from_a_copy_that_missed_an_edit_by_hand_keeps_that_edit(lab, command):
+    """The log does not record such an edit, so nothing shows that the copy is outdated. A lower quota could stop all writes."""
+    site = Site(lab, 3, 3)
+    site.run(f"for member in m1 m2 m3; do echo ETCD_QUOTA_BACKEND_BYTES=1GiB >> $member/kelson.env; done; {APPLY}; cp -R . ~/old")
+    site.put("first")
+    site.run(f"sed -i s/=1GiB/=3GiB/ m?/kelson.env; {APPLY}; kelson snapshot save ~/backup.db; cd ~; mv prod newer; mv old prod; cd prod")
+    site.hosts[2].run("systemctl stop kelson; rm -r /var/lib/kelson/member")
+    output = site.run(f"kelson cluster {command} --yes")
+    expect("does not deploy these differences from the cluster directory: ETCD_QUOTA_BACKEND_BYTES on m1, m2, m3", output)
+    assert {report["database"]["quota_bytes"] for report in site.check(*site.hosts)} == {3 << 30}
+    # If the lower quota was meant, the command that the output names deploys it.
+    site.run(APPLY)
+    assert {report["database"]["quota_bytes"] for report in site.check(*site.hosts)} == {1 << 30}
+
+
+@pytest.mark.release
+def test_a_restore_does_not_deploy_an_edit_that_apply_has_rolled_back(lab):
+    """A restore starts all members at once and has no rollback, so the edit would keep the whole cluster down."""
+    site = Site(lab, 3, 3)
+    site.run(APPLY)
+    site.put("first")
+    site.run("kelson snapshot save ~/backup.db; for member in m1 m2 m3; do echo ETCD_LOG_OUTPUTS=/missing/log >> $member/kelson.env; done")
+    site.fails(APPLY, "were rolled back")
+    site.run("kelson cluster restore . ~/backup.db --yes")
+    site.check(*site.hosts)

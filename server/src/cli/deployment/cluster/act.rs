@@ -96,7 +96,7 @@ impl Cluster {
             began: Instant::now(),
         };
         cluster.refresh();
-        observe::choose_kept_files(&mut cluster.sites);
+        observe::choose_what_is_kept(&mut cluster.sites);
         Ok(cluster)
     }
 

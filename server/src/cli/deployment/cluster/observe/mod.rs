@@ -12,6 +12,7 @@
 //! | `target.rs`, `recreation.rs` | Which settings and files should the machine have after this command? |
 //! | `differences.rs` | What must be deployed, and does the member need a restart? |
 //! | `undone.rs` | Would deploying from this copy of the cluster directory undo a newer change? |
+//! | `unconfirmed.rs` | Which edits by hand must a re-created member not get, because the cluster does not run with them? |
 //! | `start.rs`, `validity.rs` | Would the member fail to start, for example with an expired certificate? |
 //! | `revocations.rs` | Does the member still accept a revoked client? |
 //! | `health.rs`, `progress.rs` | Is the member healthy, still starting, or stuck? |
@@ -27,12 +28,14 @@ mod start;
 mod target;
 #[cfg(test)]
 mod tests;
+mod unconfirmed;
 mod undone;
 mod validity;
 
 use self::revocations::Revocations;
 pub(super) use self::site::{Context, Site, Unreachable};
 pub(super) use self::target::FORCE;
+use self::unconfirmed::Unconfirmed;
 use self::undone::Comparison;
 use super::desired::{Credentials, Scope};
 use super::remote::concurrently;
@@ -43,13 +46,21 @@ pub(super) fn refresh(sites: &mut [Site], context: &Context<'_>) {
     concurrently(sites, |site| site.refresh(context));
 }
 
-/// Decides which of its installed TLS files each machine keeps if `replace`, `recover` or `restore`
-/// re-creates its member. Another tool may have renewed those files, so that they are newer than the cluster
-/// directory's (see [`recreation::kept_files`]).
+/// Decides what each machine keeps if `replace`, `recover` or `restore` re-creates its member: the TLS files
+/// that another tool has renewed (see [`recreation::kept_files`]), and the settings and files whose version
+/// in the cluster directory may be outdated or untried (see [`Unconfirmed`]).
 ///
 /// The decision is made once per run, because it depends on files that the run itself changes.
-pub(super) fn choose_kept_files(sites: &mut [Site]) {
-    for site in sites {
+pub(super) fn choose_what_is_kept(sites: &mut [Site]) {
+    for index in 0..sites.len() {
+        let peers: Vec<_> = (sites.iter().enumerate())
+            .filter(|(other, peer)| *other != index && peer.intent != Intent::Leave)
+            .map(|(_, peer)| (&peer.wanted, peer.was_installed.then_some(&peer.facts)))
+            .collect();
+        let site = &sites[index];
+        let unconfirmed = Unconfirmed::of(&site.wanted, &site.facts, site.has_moved, &peers);
+        let site = &mut sites[index];
+        site.unconfirmed = unconfirmed;
         site.kept_files = match site.has_moved {
             true => Default::default(),
             false => recreation::kept_files(&site.wanted, &site.facts),

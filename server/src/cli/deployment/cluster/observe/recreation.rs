@@ -1,7 +1,8 @@
 //! What a machine gets when `replace`, `recover` or `restore` re-creates its member. No I/O.
 //!
 //! A re-created member gets everything from the cluster directory, as a member on an empty machine does. The
-//! machine's own files may be old: it can have missed a revocation or a renewal while it was down.
+//! machine's own files may be old: it can have missed a revocation or a renewal while it was down. The
+//! exceptions are [`kept_files`] and [`Unconfirmed`].
 //!
 //! The machine keeps its own settings for as long as it has its old data, because only those settings say
 //! where that data is, and because `recover` may choose that member as its survivor.
@@ -10,6 +11,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::target::is_flag_of_unit;
+use super::unconfirmed::Unconfirmed;
 use super::validity::installed_certificate;
 use crate::cli::deployment::cluster::desired::DesiredMember;
 use crate::cli::deployment::cluster::remote::facts::{CERTIFICATE_BYTES_MAX, Facts};
@@ -31,14 +33,32 @@ pub(super) enum Recreation {
     Begun,
 }
 
-/// Returns the re-created member `wanted`, on a machine that keeps its own `kept_files`.
+/// Returns the re-created member `wanted`, on a machine that keeps its own `kept_files`. The machine also
+/// keeps what is `unconfirmed`, unless its member could not start with that.
 pub(super) fn member(
     wanted: &DesiredMember,
     facts: &Facts,
     kept_files: &BTreeSet<String>,
+    unconfirmed: &Unconfirmed,
+) -> anyhow::Result<DesiredMember> {
+    member_keeping(wanted, facts, kept_files, unconfirmed)
+        .or_else(|_| member_keeping(wanted, facts, kept_files, &Unconfirmed::default()))
+}
+
+fn member_keeping(
+    wanted: &DesiredMember,
+    facts: &Facts,
+    kept_files: &BTreeSet<String>,
+    unconfirmed: &Unconfirmed,
 ) -> anyhow::Result<DesiredMember> {
     let mut files = wanted.files.clone();
-    files.retain(|path, _| !kept_files.contains(path));
+    files.retain(|path, _| !kept_files.contains(path) && !unconfirmed.files.contains(path));
+    for name in &unconfirmed.variables {
+        let installed = facts.settings.as_ref().and_then(|settings| settings.get(name));
+        let value = installed.map_or("", String::as_str);
+        let text = with_setting(&String::from_utf8_lossy(&files[MEMBER_SETTINGS]), name, value)?;
+        files.insert(MEMBER_SETTINGS.to_owned(), text.into());
+    }
     for (name, value) in &wanted.variables {
         // A member rejects a setting that is both a flag and a variable. So a variable that the unit passes
         // as a flag is left out where that loses nothing, instead of making a recovery fail.

@@ -1,7 +1,7 @@
 //! [`Site`]: everything that a run knows about one member's machine, including its SSH connection.
 //!
 //! A site holds up to three descriptions of its member. Take `kelson cluster replace DIR m3`, in a cluster
-//! directory that also has a new quota which was never deployed:
+//! directory that also has a new quota for m3 which was never deployed:
 //!
 //! * `wanted` is m3 as the cluster directory describes it, with the new quota.
 //! * `member` is what the machine should run now: its installed settings, plus the part of `wanted` that the
@@ -21,6 +21,7 @@ use super::health::{self, Health};
 use super::progress::{Failure, Progress};
 use super::recreation::{self, Recreation};
 use super::revocations::Revocations;
+use super::unconfirmed::Unconfirmed;
 use super::{ownership, start, target};
 use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
 use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember, Scope};
@@ -81,8 +82,10 @@ pub(crate) struct Site {
     pub probes_without_ssh: bool,
     /// The variables that the machine gets beyond `scope`.
     pub named_variables: Vec<&'static str>,
-    /// The files that the machine keeps if its member is re-created.
+    /// The TLS files that the machine keeps if its member is re-created.
     pub(super) kept_files: BTreeSet<String>,
+    /// The settings and the other files that the machine keeps if its member is re-created.
+    pub(super) unconfirmed: Unconfirmed,
     recreation: Recreation,
     /// The member that the machine should run once it is re-created, while that has not begun.
     successor: Option<anyhow::Result<DesiredMember>>,
@@ -124,6 +127,7 @@ impl Site {
             probes_without_ssh: true,
             named_variables: Vec::new(),
             kept_files: BTreeSet::new(),
+            unconfirmed: Unconfirmed::default(),
             recreation: Recreation::No,
             successor: None,
             successor_facts: None,
@@ -454,7 +458,8 @@ impl Site {
     }
 
     pub(super) fn update_target(&mut self) {
-        let recreated_member = || recreation::member(&self.wanted, &self.facts, &self.kept_files);
+        let recreated_member =
+            || recreation::member(&self.wanted, &self.facts, &self.kept_files, &self.unconfirmed);
         self.successor =
             matches!(self.recreation, Recreation::Possible | Recreation::Certain).then(recreated_member);
         let target = match self.was_installed {

@@ -6,6 +6,7 @@ use super::differences::{BinaryState, Differences};
 use super::health::{self, Health, RunningKey, Work};
 use super::progress::{Failure, Progress};
 use super::revocations::Revocations;
+use super::unconfirmed::Unconfirmed;
 use super::undone::Comparison;
 use super::{ownership, recreation, start, target, validity};
 use crate::cli::deployment::cluster::desired::{self, Credentials, DesiredMember, Layout, Scope};
@@ -840,7 +841,7 @@ fn a_recreated_member_gets_no_variable_that_its_unit_passes_as_a_flag() {
     let wanted = member();
     let mut facts = running(&wanted);
     facts.unit.arguments = vec!["--initial-cluster-state=new".to_owned()];
-    let recreated = recreation::member(&wanted, &facts, &Default::default()).unwrap();
+    let recreated = recreation::member(&wanted, &facts, &Default::default(), &Default::default()).unwrap();
     let names: Vec<_> = env_file::changed_names(&recreated.variables, &wanted.variables).collect();
     assert_eq!(names, ["ETCD_INITIAL_CLUSTER_STATE"]);
     // A setting that the operator has chosen must not be dropped in silence.
@@ -848,7 +849,72 @@ fn a_recreated_member_gets_no_variable_that_its_unit_passes_as_a_flag() {
     facts
         .flattened
         .insert("ETCD_DATA_DIR".to_owned(), "/srv/old".to_owned());
-    assert!(recreation::member(&wanted, &facts, &Default::default()).is_err());
+    assert!(recreation::member(&wanted, &facts, &Default::default(), &Default::default()).is_err());
+}
+
+#[test]
+fn a_recreated_member_gets_no_shared_edit_that_the_cluster_does_not_run_with() {
+    const QUOTA: &str = "ETCD_QUOTA_BACKEND_BYTES";
+    let version = |quota: &str| {
+        let mut member = member_with(&format!("{QUOTA}={quota}\n"));
+        member.files.insert("bucket.json".to_owned(), quota.into());
+        member
+    };
+    let (directory, other) = (version("1GiB"), version("8GiB"));
+    let (as_directory, as_other) = (running(&directory), running(&other));
+    let kept = Unconfirmed {
+        variables: [QUOTA.to_owned()].into(),
+        files: ["bucket.json".to_owned()].into(),
+    };
+    let differing = (&directory, Some(&as_other));
+    let confirming = (&directory, Some(&as_directory));
+    let unreachable = (&directory, None);
+    let not_edited = (&other, Some(&as_other));
+    for (peers, is_kept) in [
+        (&[][..], true),
+        (&[differing, differing], true),
+        (&[differing, confirming], true),
+        (&[unreachable, unreachable], true),
+        (&[confirming, confirming], false),
+        (&[confirming, unreachable], false),
+        (&[not_edited, not_edited], false),
+    ] {
+        let expected = if is_kept {
+            kept.clone()
+        } else {
+            Unconfirmed::default()
+        };
+        assert_eq!(Unconfirmed::of(&directory, &as_other, false, peers), expected);
+    }
+
+    let recreated = recreation::member(&directory, &as_other, &Default::default(), &kept).unwrap();
+    assert_eq!(recreated.variables[QUOTA], "8GiB");
+    assert!(!recreated.files.contains_key("bucket.json"));
+    let mut invalid = as_other.clone();
+    invalid
+        .settings
+        .as_mut()
+        .unwrap()
+        .insert(QUOTA.to_owned(), "much".to_owned());
+    let repaired = recreation::member(&directory, &invalid, &Default::default(), &kept).unwrap();
+    assert_eq!(repaired.variables[QUOTA], "1GiB");
+
+    // A variable that no machine has is held back too, but a file that a machine lacks is not.
+    let plain = running(&member());
+    let added = Unconfirmed::of(&directory, &plain, false, &[]);
+    assert_eq!((&added.variables, added.files.len()), (&kept.variables, 0));
+    let recreated = recreation::member(&directory, &plain, &Default::default(), &added).unwrap();
+    assert!(!recreated.variables.contains_key(QUOTA));
+
+    // A logged change, a new data directory and a first revocation are deployed.
+    let mut logged = directory.clone();
+    let lines = format!("set {QUOTA} #01\nreplaced bucket.json #02\n");
+    logged.files.insert("trust.log".to_owned(), lines.into());
+    let mut edited = member_with("ETCD_DATA_DIR=/srv/new\n");
+    set(&mut edited, revocation::SETTING.0, revocation::SETTING.1);
+    for (wanted, facts) in [(&logged, &as_other), (&edited, &plain)] {
+        assert_eq!(Unconfirmed::of(wanted, facts, false, &[]), Unconfirmed::default());
+    }
 }
 
 /// Returns the member of a new directory, with the further settings `text`.
