@@ -85,6 +85,18 @@ def test_a_host_that_missed_a_revocation_refuses_the_client(lab, command):
 
 
 @pytest.mark.release
+def test_a_restart_of_one_member_names_another_that_missed_a_revocation(lab):
+    site = cluster_whose_m3_missed_a_revocation(lab)
+    site.hosts[2].run("systemctl start kelson")
+    site.check(*site.hosts)
+    output = site.run("kelson cluster restart . m2 --yes")
+    expect("m3 still accepts the revoked client app", output)
+    site.run(f"{suggested_command(output, 'kelson cluster apply')} --yes")
+    assert not accepts(site, site.hosts[2], "app")
+    assert "revoked" not in site.run("kelson cluster restart . m2 --dry-run")
+
+
+@pytest.mark.release
 def test_a_rescue_from_an_old_copy_is_refused_until_a_pull(lab):
     site = Site(lab, 3, 3)
     site.run(f"kelson certs client . app; cp app.crt app.key ~; {APPLY}; cp -R . ~/old")

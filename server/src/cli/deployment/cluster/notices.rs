@@ -9,7 +9,7 @@ use super::act::Cluster;
 use super::desired::Scope;
 use super::forecast::Forecast;
 use super::observe::Site;
-use super::world::{HostState, Step, THE_BINARY, World};
+use super::world::{HostState, Intent, Step, THE_BINARY, World};
 use crate::cli::deployment::setup::certificate::Certificate;
 use crate::cli::deployment::setup::directory::Directory;
 use crate::cli::deployment::setup::revocation;
@@ -34,6 +34,7 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     let mut lines = clients_after_restart(&sites, forecast);
     lines.extend(undelivered(&sites, &world.directory));
     lines.extend(revocations_beyond_scope(&sites, &world.directory));
+    lines.extend(revocations_on_skipped_members(world));
     lines.extend(after_forced_start(&sites, forecast));
     lines.extend(unfinished_key_rotation(&sites, &world.directory));
     let gets_binary = |(step, world): &(Step, World)| {
@@ -140,6 +141,24 @@ fn revocations_beyond_scope(sites: &[&Site], quoted_path: &str) -> Option<String
              apply {quoted_path}'.",
             names.join(", ")
         )
+    })
+}
+
+/// Returns a line for each healthy member that accepts a revoked client, and that the command leaves alone.
+fn revocations_on_skipped_members(world: &World) -> impl Iterator<Item = String> {
+    let skipped_machines = world
+        .machines
+        .iter()
+        .filter(|machine| machine.intent == Intent::Skip);
+    skipped_machines.filter_map(|machine| {
+        let host = machine.host().filter(|host| host.is_serving())?;
+        Some(format!(
+            "{} still accepts the revoked client {}, and this command does not change that member. Run \
+             'kelson cluster apply {}'.",
+            machine.name,
+            host.accepted_revoked_client.as_ref()?,
+            world.directory
+        ))
     })
 }
 
