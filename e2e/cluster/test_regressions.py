@@ -194,6 +194,7 @@ def test_git_can_neither_hide_a_revert_nor_undo_a_revocation(lab):
     site.run(f"kelson certs revoke . one; {commit}; {APPLY}; git checkout -q other; kelson certs revoke . two; {commit}")
     site.run(f"{GIT} merge main || sed -i '/^[<=>]\\{{7\\}}/d' m1/trust.log")
     site.refuses(APPLY, "does not have the revocation of one")
+    expect("may accept a revoked client", site.run("kelson cluster restart . --dry-run"))
     site.run(f"{suggested_command(site.fails('./push', 'git merge'), 'kelson certs')}; {APPLY}")
     assert not accepts(site, m1, "one") and not accepts(site, m1, "two")
     site.check(m1)
@@ -290,3 +291,21 @@ def test_a_restore_does_not_deploy_an_edit_that_apply_has_rolled_back(lab):
     site.fails(APPLY, "were rolled back")
     site.run("kelson cluster restore . ~/backup.db --yes")
     site.check(*site.hosts)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(("remedy", "place"), [("pull", NEW_DISK), ("push", "/var/lib/kelson")])
+def test_a_copy_from_before_a_move_of_the_data_does_not_move_it_back_unasked(lab, remedy, place):
+    site = Site(lab, 3, 3)
+    m3 = site.hosts[2]
+    site.run(f"{APPLY}; cp -R . ~/old")
+    site.put("first")
+    m3.run(f"systemctl stop kelson; cp -a /var/lib/kelson {NEW_DISK}; rm -r /var/lib/kelson/member")
+    site.run(f"sed -i 's|^ETCD_DATA_DIR=.*|ETCD_DATA_DIR={NEW_DISK}|' m3/kelson.env; {APPLY}; cd ~; mv prod newer; mv old prod; cd prod")
+    m3.run(f"systemctl stop kelson; rm -r {NEW_DISK}/member")
+    replace = "kelson cluster replace . m3 --yes"
+    site.refuses(replace, "this copy may be outdated")
+    command = suggested_command(site.fails(replace, NEW_DISK), f"kelson cluster {remedy}")
+    site.run(f"{command}{' --yes' if remedy == 'pull' else ''}; {replace}")
+    site.check(*site.hosts)
+    m3.run(f"test -e {place}/member/identity")

@@ -35,6 +35,7 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     lines.extend(undelivered(&sites, &world.directory));
     lines.extend(revocations_beyond_scope(&sites, &world.directory));
     lines.extend(revocations_on_skipped_members(world));
+    lines.extend(lost_revocation(&sites, &world.directory));
     lines.extend(after_forced_start(&sites, forecast));
     lines.extend(unfinished_key_rotation(&sites, &world.directory));
     let gets_binary = |(step, world): &(Step, World)| {
@@ -158,6 +159,22 @@ fn revocations_on_skipped_members(world: &World) -> impl Iterator<Item = String>
             machine.name,
             host.accepted_revoked_client.as_ref()?,
             world.directory
+        ))
+    })
+}
+
+/// Returns a line if a git merge has lost a revocation, and the command is not refused for that because it
+/// does not deploy the list. An earlier release may have deployed that list, and let the client back in.
+fn lost_revocation(sites: &[&Site], quoted_path: &str) -> Option<String> {
+    let mut sites_without_list = sites.iter().filter(|site| {
+        site.intent != Intent::Leave && !site.final_scope().has_file(&site.wanted, revocation::FILE)
+    });
+    sites_without_list.find_map(|site| {
+        let mut contradictions = site.wanted.contradictions.iter();
+        let contradiction = contradictions.find(|contradiction| contradiction.file == revocation::FILE)?;
+        Some(format!(
+            "The members may accept a revoked client. {}, and then run 'kelson cluster apply {quoted_path}'.",
+            contradiction.describe(&site.wanted.name, quoted_path)
         ))
     })
 }

@@ -45,6 +45,14 @@ impl Contradiction {
     /// Returns the refusal to deploy this file of the member `name`. `directory` is the cluster directory as
     /// a word of a command line.
     pub(crate) fn refusal(&self, name: &str, directory: &str) -> String {
+        format!(
+            "{}, and then run this command again",
+            self.describe(name, directory)
+        )
+    }
+
+    /// Returns the cause and the first step of the remedy, without a full stop.
+    pub(crate) fn describe(&self, name: &str, directory: &str) -> String {
         let remedy = match self.repair {
             Repair::Renew => format!("Regenerate the file with 'kelson certs renew {directory}'"),
             Repair::Pull => format!("Regenerate the file with 'kelson cluster pull {directory}'"),
@@ -56,7 +64,7 @@ impl Contradiction {
         };
         format!(
             "{name}/{} does not have {}, although trust.log records that change. A git merge can cause this, \
-             because it keeps only one version of the file. {remedy}, and then run this command again",
+             because it keeps only one version of the file. {remedy}",
             self.file, self.lost_change
         )
     }

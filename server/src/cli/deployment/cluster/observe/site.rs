@@ -21,7 +21,7 @@ use super::health::{self, Health};
 use super::progress::{Failure, Progress};
 use super::recreation::{self, Recreation};
 use super::revocations::Revocations;
-use super::unconfirmed::Unconfirmed;
+use super::unconfirmed::{self, Unconfirmed};
 use super::{ownership, start, target};
 use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
 use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember, Scope};
@@ -567,8 +567,13 @@ impl Site {
                 .obstacle(directory)
                 .filter(|_| self.may_start_with_own_settings())
         };
+        let outdated_place = || {
+            unconfirmed::return_to_default_place(&self.wanted, &self.facts, directory)
+                .filter(|_| self.is_recreated())
+        };
         invalid_delivery
             .or_else(|| self.contradiction(directory))
+            .or_else(outdated_place)
             .or_else(|| of_successor?.unwrap_or_else(Some))
             .or_else(own)
     }

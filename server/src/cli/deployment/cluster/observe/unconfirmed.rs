@@ -21,7 +21,7 @@ use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
 use crate::cli::deployment::setup::environment::PEER_URLS;
 use crate::cli::deployment::setup::revocation;
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::settings::delivered_path;
+use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, delivered_path};
 use crate::cli::deployment::setup::trust_log::{self, Change};
 
 /// The variables that say where a member and its data are, and which role it has. The commands plan with the
@@ -91,6 +91,30 @@ impl Unconfirmed {
             files: wanted.files.keys().filter(is_unconfirmed_file).cloned().collect(),
         }
     }
+}
+
+/// Returns the refusal to re-create the member `wanted` at the default place of its data or its WAL, if its
+/// machine has another place. An outdated copy of the cluster directory is the likely cause. But the other
+/// place may also be a disk that has failed, so neither place is a safe choice. `directory` is the path of
+/// the cluster directory, quoted for a shell.
+pub(super) fn return_to_default_place(
+    wanted: &DesiredMember,
+    facts: &Facts,
+    directory: &str,
+) -> Option<String> {
+    let installed = facts.settings.as_ref()?;
+    let name = &wanted.name;
+    let defaults = [("ETCD_DATA_DIR", DEFAULT_DATA_DIR), ("ETCD_WAL_DIR", "")];
+    defaults.into_iter().find_map(|(variable, default)| {
+        let place = installed.get(variable).filter(|place| *place != default)?;
+        (wanted.variables.get(variable).map_or("", String::as_str) == default).then(|| {
+            format!(
+                "its host has {variable}={place}, but the cluster directory has the default, so this copy may \
+                 be outdated. To keep {place}, run 'kelson cluster pull {directory}'. To return to the default, \
+                 stop the member and run 'kelson cluster push {directory} {name}'. Then run this command again"
+            )
+        })
+    })
 }
 
 /// Whether `file` is a record, a data key or a TLS file. Their contents show which version is newer.
