@@ -92,7 +92,9 @@ impl Pod {
         let mut settings = self.manifest.without_kelsons_flags().settings();
         if let Some(release) = Release::of_image(image) {
             let remedy = format!(
-                "Pass a release of etcd that accepts this with --image. Or edit {MANIFEST}, on one node at a time, because the kubelet then takes about a minute to restart the member."
+                "Pass a release of etcd that accepts this with --image. Or edit {MANIFEST} on one \
+                 node at a time. After each edit, wait until the member and the node's kube-apiserver are \
+                 both ready again, which can take two minutes."
             );
             return check_settings(&settings, release, &remedy, findings);
         }
