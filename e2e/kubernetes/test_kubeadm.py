@@ -1,14 +1,16 @@
-"""An unmodified kubeadm creates, grows and shrinks a control plane whose store is Kelson's image."""
+"""An unmodified kubeadm creates, grows, shrinks and upgrades a control plane whose store is Kelson's image."""
 
 import json
 
 import pytest
+import yaml
 
 from e2e.lab.images import kelson_image
 from e2e.lab.kubeadm import (
     ADMIN_KUBECONFIG,
     KELSON_IMAGE,
     KUBEADM_API,
+    MANIFESTS,
     copy_authorities,
     init_configuration,
 )
@@ -52,6 +54,16 @@ def wait_for_mirror_pod(api, node):
     eventually(f"a ready mirror pod of the store on {node.name}", is_ready, interval=1, tolerate=ApiError)
 
 
+def init(workstation, node):
+    """Returns a client of the new cluster's API."""
+    # The preflight checks want cgroup controllers and a registry, and the add-ons want a pod network.
+    write_yaml(node, "/root/kubeadm.yaml", *init_configuration(node, node.address, KELSON_IMAGE, {"compact-near-quota": "true"}), KUBELET_CONFIG)
+    node.run("kubeadm init --config kubeadm.yaml --skip-phases preflight,addon")
+    api = Api(workstation, node.address, (node.root / ADMIN_KUBECONFIG[1:]).read_text())
+    wait_for_mirror_pod(api, node)
+    return api
+
+
 def join(first, node):
     """Returns kubeadm's log."""
     copy_authorities(first, node)
@@ -71,11 +83,7 @@ def test_kubeadm_init_join_and_reset(lab):
     on_each(nodes, lambda node: link_programs(node, "etcdctl"))
     load_images(nodes, kelson_image(kelson(), KELSON_IMAGE), *map(component_image, COMPONENTS))
 
-    # The preflight checks want cgroup controllers and a registry, and the add-ons want a pod network.
-    write_yaml(first, "/root/kubeadm.yaml", *init_configuration(first, first.address, KELSON_IMAGE, {"compact-near-quota": "true"}), KUBELET_CONFIG)
-    first.run("kubeadm init --config kubeadm.yaml --skip-phases preflight,addon")
-    api = Api(workstation, first.address, (first.root / ADMIN_KUBECONFIG[1:]).read_text())
-    wait_for_mirror_pod(api, first)
+    api = init(workstation, first)
 
     with ApiWriter(api) as writer:
         names = {first.name}
@@ -102,3 +110,49 @@ def test_kubeadm_init_join_and_reset(lab):
             writer.wait_for_write()
         assert not writer.lost()
         print(f"{len(writer.acknowledged)} writes; the longest gap was {writer.longest_gap():.1f} s")
+
+
+def upgrade(api, node, image):
+    """Names `image` in the ClusterConfiguration, runs `kubeadm upgrade node`, and returns kubeadm's output."""
+    path = "api/v1/namespaces/kube-system/configmaps/kubeadm-config"
+    config_map = api.get(path)
+    configuration = yaml.safe_load(config_map["data"]["ClusterConfiguration"])
+    configuration["etcd"]["local"]["imageTag"] = image.rsplit(":", 1)[1]
+    config_map["data"]["ClusterConfiguration"] = yaml.safe_dump(configuration)
+    api.request("PUT", path, config_map)
+    return node.run("kubeadm upgrade node --skip-phases preflight,addon")
+
+
+@pytest.mark.long
+def test_kubeadm_upgrades_the_image_and_only_an_edit_of_the_manifest_downgrades_it(lab):
+    """Follows "Upgrade with kubeadm" in docs/kubernetes.md."""
+    require_nodes()
+    require(*COMPONENTS)
+    newer = f"{KELSON_IMAGE}.1"
+    workstation, [node] = lab.create_hosts(1)
+    install_node(node)
+    load_images([node], kelson_image(kelson(), KELSON_IMAGE, newer), *map(component_image, COMPONENTS))
+    api = init(workstation, node)
+    certificate = node.root / PKI[1:] / "etcd/server.crt"
+    manifest = node.root / MANIFESTS[1:] / "etcd.yaml"
+
+    def runs(image):
+        container = running_container(node, "etcd")
+        return container is not None and container["image"]["userSpecifiedImage"] == image
+
+    with ApiWriter(api) as writer:
+        first_certificate = certificate.read_text()
+        upgrade(api, node, newer)
+        assert runs(newer)
+        renewed_certificate = certificate.read_text()
+        assert renewed_certificate != first_certificate
+        writer.wait_for_write()
+
+        assert "Skipping etcd upgrade" in upgrade(api, node, KELSON_IMAGE)
+        assert runs(newer)
+        assert certificate.read_text() == renewed_certificate
+
+        manifest.write_text(manifest.read_text().replace(newer, KELSON_IMAGE))
+        eventually("the older image", lambda: runs(KELSON_IMAGE), 300, interval=1)
+        writer.wait_for_write()
+        assert not writer.lost()
