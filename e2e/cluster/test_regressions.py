@@ -282,12 +282,13 @@ def test_a_rescue_from_a_copy_that_missed_an_edit_by_hand_keeps_that_edit(lab, c
 
 
 @pytest.mark.release
-def test_a_restore_does_not_deploy_an_edit_that_apply_has_rolled_back(lab):
+@pytest.mark.parametrize(("members", "log"), [("m1 m2 m3", "all"), ("m1 m2 m3", "$member"), ("m3", "all")], ids=["shared", "each-its-own", "one-member"])
+def test_a_restore_does_not_deploy_an_edit_that_apply_has_rolled_back(lab, members, log):
     """A restore starts all members at once and has no rollback, so the edit would keep the whole cluster down."""
     site = Site(lab, 3, 3)
     site.run(APPLY)
     site.put("first")
-    site.run("kelson snapshot save ~/backup.db; for member in m1 m2 m3; do echo ETCD_LOG_OUTPUTS=/missing/log >> $member/kelson.env; done")
+    site.run(f"kelson snapshot save ~/backup.db; for member in {members}; do echo ETCD_LOG_OUTPUTS=/missing/{log} >> $member/kelson.env; done")
     site.fails(APPLY, "were rolled back")
     site.run("kelson cluster restore . ~/backup.db --yes")
     site.check(*site.hosts)
@@ -309,3 +310,34 @@ def test_a_copy_from_before_a_move_of_the_data_does_not_move_it_back_unasked(lab
     site.run(f"{command}{' --yes' if remedy == 'pull' else ''}; {replace}")
     site.check(*site.hosts)
     m3.run(f"test -e {place}/member/identity")
+
+
+@pytest.mark.release
+def test_a_replacement_gets_an_edit_for_it_alone_but_no_outdated_value_of_its_own(lab):
+    site = Site(lab, 3, 3)
+    site.run(f"for n in 1 2 3; do echo ETCD_LISTEN_METRICS_URLS=http://10.0.0.$n:9101 >> m$n/kelson.env; done; {APPLY}; cp -R . ~/old")
+    site.run(f"sed -i s/:9101/:9102/ m?/kelson.env; {APPLY}; cd ~; mv prod newer; mv old prod; cd prod")
+    m3 = site.hosts[2]
+    m3.run("systemctl stop kelson; rm -r /var/lib/kelson/member")
+    site.run("echo ETCD_LOG_LEVEL=warn >> m3/kelson.env; kelson cluster replace . m3 --yes")
+    settings = m3.run("cat /etc/kelson/kelson.env")
+    assert "10.0.0.3:9102" in settings and "ETCD_LOG_LEVEL=warn" in settings, settings
+
+
+@pytest.mark.release
+def test_a_recovery_from_a_copy_from_before_a_move_gives_no_advice_that_hides_the_newest_data(lab):
+    """After a `push`, the recovery would not find the data of m3, and would choose m1, which lacks the last write."""
+    site = Site(lab, 3, 3)
+    m1, m2, m3 = site.hosts
+    site.run(f"{APPLY}; cp -R . ~/old")
+    m3.run(f"systemctl stop kelson; cp -a /var/lib/kelson {NEW_DISK}; rm -r /var/lib/kelson/member")
+    site.run(f"sed -i 's|^ETCD_DATA_DIR=.*|ETCD_DATA_DIR={NEW_DISK}|' m3/kelson.env; {APPLY}; cd ~; mv prod newer; mv old prod; cd prod")
+    m1.run("systemctl stop kelson")
+    site.put("last")
+    m2.run("systemctl stop kelson; rm -r /var/lib/kelson/member")
+    m3.run("systemctl stop kelson")
+    recover = "kelson cluster recover . --yes"
+    refusal = site.fails(recover, "this copy may be outdated")
+    assert "cluster push" not in refusal
+    site.run(f"{suggested_command(refusal, 'kelson cluster pull')} --yes; {recover}")
+    site.check(*site.hosts)

@@ -58,7 +58,7 @@ pub(super) fn choose_what_is_kept(sites: &mut [Site]) {
             .map(|(_, peer)| (&peer.wanted, peer.was_installed.then_some(&peer.facts)))
             .collect();
         let site = &sites[index];
-        let unconfirmed = Unconfirmed::of(&site.wanted, &site.facts, site.has_moved, &peers);
+        let unconfirmed = Unconfirmed::of(&site.wanted, &site.facts, site.intent, site.has_moved, &peers);
         let site = &mut sites[index];
         site.unconfirmed = unconfirmed;
         site.kept_files = match site.has_moved {

@@ -568,7 +568,7 @@ impl Site {
                 .filter(|_| self.may_start_with_own_settings())
         };
         let outdated_place = || {
-            unconfirmed::return_to_default_place(&self.wanted, &self.facts, directory)
+            unconfirmed::return_to_default_place(&self.wanted, &self.facts, self.intent, directory)
                 .filter(|_| self.is_recreated())
         };
         invalid_delivery

@@ -12,7 +12,7 @@ use super::{ownership, recreation, start, target, validity};
 use crate::cli::deployment::cluster::desired::{self, Credentials, DesiredMember, Layout, Scope};
 use crate::cli::deployment::cluster::preflight;
 use crate::cli::deployment::cluster::remote::facts::{Facts, Listener};
-use crate::cli::deployment::cluster::world::{Condition, Data, Entry, Identity, Suffrage, View};
+use crate::cli::deployment::cluster::world::{Condition, Data, Entry, Identity, Intent, Suffrage, View};
 use crate::cli::deployment::setup::certificate::{self, Certificate};
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::Directory;
@@ -870,21 +870,29 @@ fn a_recreated_member_gets_no_shared_edit_that_the_cluster_does_not_run_with() {
     let confirming = (&directory, Some(&as_directory));
     let unreachable = (&directory, None);
     let not_edited = (&other, Some(&as_other));
+    let edited_otherwise = (&other, Some(&as_directory));
+    // The peers, and whether `replace` and `restore` leave the machine's version alone.
     for (peers, is_kept) in [
-        (&[][..], true),
-        (&[differing, differing], true),
-        (&[differing, confirming], true),
-        (&[unreachable, unreachable], true),
-        (&[confirming, confirming], false),
-        (&[confirming, unreachable], false),
-        (&[not_edited, not_edited], false),
+        (&[][..], [true, true]),
+        (&[differing, differing], [true, true]),
+        (&[differing, confirming], [true, true]),
+        (&[unreachable, unreachable], [true, true]),
+        (&[confirming, confirming], [false, false]),
+        (&[confirming, unreachable], [false, false]),
+        (&[not_edited, not_edited], [false, true]),
+        (&[edited_otherwise, edited_otherwise], [true, true]),
     ] {
-        let expected = if is_kept {
-            kept.clone()
-        } else {
-            Unconfirmed::default()
-        };
-        assert_eq!(Unconfirmed::of(&directory, &as_other, false, peers), expected);
+        for (intent, is_kept) in [Intent::Replace, Intent::Join].into_iter().zip(is_kept) {
+            let expected = if is_kept {
+                kept.clone()
+            } else {
+                Unconfirmed::default()
+            };
+            assert_eq!(
+                Unconfirmed::of(&directory, &as_other, intent, false, peers),
+                expected
+            );
+        }
     }
 
     let recreated = recreation::member(&directory, &as_other, &Default::default(), &kept).unwrap();
@@ -901,7 +909,7 @@ fn a_recreated_member_gets_no_shared_edit_that_the_cluster_does_not_run_with() {
 
     // A variable that no machine has is held back too, but a file that a machine lacks is not.
     let plain = running(&member());
-    let added = Unconfirmed::of(&directory, &plain, false, &[]);
+    let added = Unconfirmed::of(&directory, &plain, Intent::Replace, false, &[]);
     assert_eq!((&added.variables, added.files.len()), (&kept.variables, 0));
     let recreated = recreation::member(&directory, &plain, &Default::default(), &added).unwrap();
     assert!(!recreated.variables.contains_key(QUOTA));
@@ -913,7 +921,10 @@ fn a_recreated_member_gets_no_shared_edit_that_the_cluster_does_not_run_with() {
     let mut edited = member_with("ETCD_DATA_DIR=/srv/new\n");
     set(&mut edited, revocation::SETTING.0, revocation::SETTING.1);
     for (wanted, facts) in [(&logged, &as_other), (&edited, &plain)] {
-        assert_eq!(Unconfirmed::of(wanted, facts, false, &[]), Unconfirmed::default());
+        assert_eq!(
+            Unconfirmed::of(wanted, facts, Intent::Join, false, &[]),
+            Unconfirmed::default()
+        );
     }
 }
 

@@ -7,8 +7,9 @@
 //! the whole cluster. An edit that really is new is no safer: `restore` would give it to all members at once,
 //! without a rollback. So such a difference is left to `kelson cluster apply`.
 //!
-//! The directory's version still wins if the log records it, if most other machines have it, or if it was
-//! edited for this member alone.
+//! The directory's version still wins if the log records it, or if most other machines have it. `replace`
+//! puts only one member at risk, so it also deploys a version that is meant for that member alone. The
+//! condition is that most other machines match the directory too, because the copy may be outdated otherwise.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,6 +17,7 @@ use std::path::Path;
 use super::target::FORCE;
 use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
+use crate::cli::deployment::cluster::world::{Data, Intent};
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
 use crate::cli::deployment::setup::environment::PEER_URLS;
@@ -52,7 +54,13 @@ pub(super) struct Unconfirmed {
 impl Unconfirmed {
     /// Compares the machine with `facts` with its member `wanted`. `peers` are all other members. With
     /// `has_moved`, the machine has a new address, so its URLs are outdated in any case.
-    pub(super) fn of(wanted: &DesiredMember, facts: &Facts, has_moved: bool, peers: &[Peer<'_>]) -> Self {
+    pub(super) fn of(
+        wanted: &DesiredMember,
+        facts: &Facts,
+        intent: Intent,
+        has_moved: bool,
+        peers: &[Peer<'_>],
+    ) -> Self {
         let undelivered = wanted.log().without(&facts.trust_log);
         let is_logged = |change: Change<'_>| undelivered.changes().any(|logged| logged == change);
         let is_unconfirmed_variable = |variable: &&String| {
@@ -65,6 +73,7 @@ impl Unconfirmed {
                 && !is_logged(Change::Set { variable })
                 && is_unconfirmed(
                     (wanted, facts),
+                    intent,
                     peers,
                     |member| member.variables.get(*variable).cloned(),
                     |facts| facts.settings.as_ref()?.get(*variable).cloned(),
@@ -76,6 +85,7 @@ impl Unconfirmed {
                 && !is_logged(Change::Replaced { file })
                 && is_unconfirmed(
                     (wanted, facts),
+                    intent,
                     peers,
                     |member| member.files.get(*file).map(|contents| sha256_hex(contents)),
                     |facts| facts.digests.get(*file).cloned(),
@@ -100,18 +110,29 @@ impl Unconfirmed {
 pub(super) fn return_to_default_place(
     wanted: &DesiredMember,
     facts: &Facts,
+    intent: Intent,
     directory: &str,
 ) -> Option<String> {
     let installed = facts.settings.as_ref()?;
     let name = &wanted.name;
+    let has_data = facts.data != Data::None || facts.has_data_elsewhere;
+    // After a `push`, `recover` would no longer find this data, which may have the newest writes.
+    let way_back = if intent == Intent::Join && has_data {
+        "You can move the data once the cluster is healthy".to_owned()
+    } else {
+        format!(
+            "If you are sure that this copy is up to date, stop the member and run 'kelson cluster push \
+             {directory} {name}' instead, which deploys all of its settings"
+        )
+    };
     let defaults = [("ETCD_DATA_DIR", DEFAULT_DATA_DIR), ("ETCD_WAL_DIR", "")];
     defaults.into_iter().find_map(|(variable, default)| {
         let place = installed.get(variable).filter(|place| *place != default)?;
         (wanted.variables.get(variable).map_or("", String::as_str) == default).then(|| {
             format!(
                 "its host has {variable}={place}, but the cluster directory has the default, so this copy may \
-                 be outdated. To keep {place}, run 'kelson cluster pull {directory}'. To return to the default, \
-                 stop the member and run 'kelson cluster push {directory} {name}'. Then run this command again"
+                 be outdated. To keep {place}, run 'kelson cluster pull {directory}', and then this command \
+                 again. {way_back}"
             )
         })
     })
@@ -131,6 +152,7 @@ fn has_own_rules(wanted: &DesiredMember, file: &str) -> bool {
 /// members give no reason to prefer the directory's. The two functions look up that version.
 fn is_unconfirmed(
     (wanted, facts): (&DesiredMember, &Facts),
+    intent: Intent,
     peers: &[Peer<'_>],
     in_directory: impl Fn(&DesiredMember) -> Option<String>,
     on_machine: impl Fn(&Facts) -> Option<String>,
@@ -139,12 +161,11 @@ fn is_unconfirmed(
     if on_machine(facts) == version {
         return false;
     }
-    let alike: Vec<_> = peers
+    let agreements: Vec<bool> = peers
         .iter()
-        .filter(|(member, _)| in_directory(member) == version)
+        .filter_map(|(member, facts)| Some((in_directory(member), on_machine((*facts)?))))
+        .filter(|(peer_version, _)| intent == Intent::Replace || *peer_version == version)
+        .map(|(peer_version, installed)| peer_version == installed)
         .collect();
-    let is_edit_for_one_member = alike.is_empty() && !peers.is_empty();
-    let machines = alike.iter().filter_map(|(_, facts)| *facts);
-    let confirmations = machines.clone().filter(|facts| on_machine(facts) == version);
-    !is_edit_for_one_member && 2 * confirmations.count() <= machines.count()
+    2 * agreements.iter().filter(|agrees| **agrees).count() <= agreements.len()
 }
