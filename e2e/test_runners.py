@@ -70,6 +70,19 @@ def test_no_test_is_in_a_file_that_its_runner_ignores():
     assert not [script for script in SCRIPTS if script.match("*_test.go") and not script.is_relative_to(GO_TESTS)], "add a pytest wrapper"
 
 
+def test_only_long_tests_need_the_last_release():
+    """Only the steps of the long run build that release, so `.ci/run` would fail on a test of another tier that needs it."""
+    wrong = []
+    for script in E2E.rglob("test_*.py"):
+        text = script.read_text()
+        for node in ast.parse(text).body if "pytestmark = pytest.mark.long" not in text else []:
+            if isinstance(node, ast.FunctionDef) and node.name.startswith("test_"):
+                names = {child.id for child in ast.walk(node) if isinstance(child, ast.Name)}
+                if "released_kelson" in names and "pytest.mark.long" not in map(ast.unparse, node.decorator_list):
+                    wrong.append(node.name)
+    assert not wrong
+
+
 def test_every_long_test_belongs_to_exactly_one_step():
     steps = (ROOT / "xtask/src/long/steps.rs").read_text()
     selections = [Path(path) for paths in re.findall(r"\btests: &\[(.*?)\]", steps, re.DOTALL) for path in re.findall(r'"(.*?)"', paths)]

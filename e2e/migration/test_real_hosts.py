@@ -3,7 +3,7 @@
 import pytest
 
 from e2e.lab.site import expect
-from e2e.lab.tools import kelson, released_kelson
+from e2e.lab.tools import kelson
 from e2e.lab.waiting import eventually
 from e2e.migration.layouts import Debian, Layout, as_variables, write_unit
 
@@ -242,13 +242,4 @@ def test_a_file_system_without_a_size_is_not_taken_for_full(lab):
     host.run("systemctl start etcd")
     layout.run(layout.adopt)
     expect("Not checked: the free space", layout.run(LEAVE))
-    layout.serves("etcd")
-
-
-def test_a_cluster_that_the_last_release_adopted_can_leave(lab):
-    layout = Rhel(lab, 1)
-    layout.workstation.install(released_kelson(), "/opt/released/kelson")
-    layout.run(f"/opt/released/{layout.adopt}")
-    layout.serves("kelson")
-    layout.run(LEAVE)
     layout.serves("etcd")
