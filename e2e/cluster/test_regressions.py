@@ -334,10 +334,12 @@ def test_a_recovery_from_a_copy_from_before_a_move_gives_no_advice_that_hides_th
     site.run(f"sed -i 's|^ETCD_DATA_DIR=.*|ETCD_DATA_DIR={NEW_DISK}|' m3/kelson.env; {APPLY}; cd ~; mv prod newer; mv old prod; cd prod")
     m1.run("systemctl stop kelson")
     site.put("last")
-    m2.run("systemctl stop kelson; rm -r /var/lib/kelson/member")
-    m3.run("systemctl stop kelson")
-    recover = "kelson cluster recover . --yes"
+    for host in (m2, m3):
+        host.run("systemctl stop kelson")
+    recover = "kelson cluster recover . --without m2 --yes"
     refusal = site.fails(recover, "this copy may be outdated")
     assert "cluster push" not in refusal
-    site.run(f"{suggested_command(refusal, 'kelson cluster pull')} --yes; {recover}")
+    site.run(f"{suggested_command(refusal, 'kelson cluster pull')} --yes")
+    site.fails(recover, "m1, m3 have their data and are a quorum")
+    site.run(APPLY)
     site.check(*site.hosts)
