@@ -1,6 +1,7 @@
 """An unmodified kubeadm creates, grows, shrinks and upgrades a control plane whose store is Kelson's image."""
 
 import json
+from dataclasses import replace
 
 import pytest
 import yaml
@@ -131,14 +132,16 @@ def test_kubeadm_upgrades_the_image_and_only_an_edit_of_the_manifest_downgrades_
     newer = f"{KELSON_IMAGE}.1"
     workstation, [node] = lab.create_hosts(1)
     install_node(node)
-    load_images([node], kelson_image(kelson(), KELSON_IMAGE, newer), *map(component_image, COMPONENTS))
+    image = kelson_image(kelson(), KELSON_IMAGE)
+    # The runtime reports identical images under one name, so the newer one gets another link.
+    load_images([node], image, replace(image, names=[newer], links={**image.links, "newer": "var"}), *map(component_image, COMPONENTS))
     api = init(workstation, node)
     certificate = node.root / PKI[1:] / "etcd/server.crt"
     manifest = node.root / MANIFESTS[1:] / "etcd.yaml"
 
-    def runs(image):
+    def runs(name):
         container = running_container(node, "etcd")
-        return container is not None and container["image"]["userSpecifiedImage"] == image
+        return container is not None and container["image"]["image"] == name
 
     with ApiWriter(api) as writer:
         first_certificate = certificate.read_text()
