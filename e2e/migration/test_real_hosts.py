@@ -3,7 +3,7 @@
 import pytest
 
 from e2e.lab.site import expect
-from e2e.lab.tools import kelson
+from e2e.lab.tools import kelson, require
 from e2e.lab.waiting import eventually
 from e2e.migration.layouts import Debian, Layout, as_variables, write_unit
 
@@ -170,6 +170,7 @@ def test_the_advice_about_deleted_v2_keys_works(lab):
 
 
 def test_a_cluster_with_a_learner_and_a_password_migrates(lab):
+    require("strace")
     layout = Plain(lab, 1, spare_hosts=1)
     voter, learner = layout.hosts
     layout.run(f"kelson member add {learner.name} --learner --peer-urls {layout.url(learner, 2380)}")
@@ -179,6 +180,11 @@ def test_a_cluster_with_a_learner_and_a_password_migrates(lab):
     learner.run("systemctl start etcd")
     layout.run("kelson user add root:secret; kelson user grant-role root root; kelson auth enable")
     layout.export(ETCDCTL_USER="root:secret")
+    # With a slow disk, the learner gets the voter's token before it has applied the login, and rejects the token at first.
+    learner.run("strace -f -o /dev/null -e inject=fdatasync:delay_exit=500ms -p $(systemctl show -P MainPID etcd) 2> strace.log &")
+    eventually("strace to attach", lambda: "attached" in learner.run("cat strace.log || true"))
+    layout.run(f"{layout.adopt} --dry-run")
+    learner.run("kill $!")
     output = layout.run(layout.adopt)
     expect("Kelson is healthy on m1, m2.", output)
     assert "Patroni" not in output, "the reference etcd has Kelson's auth rules"

@@ -17,6 +17,7 @@ use super::protocol::{Listed, Login, Roster, Status};
 use super::system;
 use crate::api::client::{Access, Client, Dialer, cause, within};
 use crate::base::runtime::Runtime;
+use crate::cli::common::rpc_status::is_about_token;
 use crate::cli::migration::check_adoption::Hash;
 use crate::config::tls::KeyPairFiles;
 use crate::config::urls::Url;
@@ -25,6 +26,9 @@ use crate::config::urls::Url;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time limit of a hash, and of each block of a snapshot. The member sends nothing while it scans its data.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Pause between two attempts to use a token that the member does not know yet.
+const TOKEN_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a member may fail to complete a write, for example during an election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -88,6 +92,26 @@ fn failure(status: tonic::Status) -> anyhow::Error {
     anyhow!(cause(&status))
 }
 
+/// Waits until the member of `client` accepts a token from another member, for at most [`PROBE_TIMEOUT`].
+/// etcd rejects such a token until it has applied the login's log entry, instead of waiting for that entry.
+async fn wait_for_token(client: &Client) {
+    let read = pb::RangeRequest {
+        key: "\0".into(),
+        count_only: true,
+        serializable: true,
+        ..pb::RangeRequest::default()
+    };
+    let retries = async {
+        while let Err(status) = client.call(client.kv().range(client.request(read.clone()))).await
+            && is_about_token(status.message())
+        {
+            tokio::time::sleep(TOKEN_RETRY_PAUSE).await;
+        }
+    };
+    // If the token is still rejected, the caller's next call reports that.
+    let _ = tokio::time::timeout(PROBE_TIMEOUT, retries).await;
+}
+
 impl MemberClient {
     /// Connects to the member `id`, which runs with `settings`. If `login_urls` are given, the password is
     /// first tried at those.
@@ -115,7 +139,11 @@ impl MemberClient {
         });
         let attempt = async |url: &Url| {
             let client = match &voter {
-                Some(voter) => dialer.client(runtime.handle(), url).with_token_of(voter),
+                Some(voter) => {
+                    let client = dialer.client(runtime.handle(), url).with_token_of(voter);
+                    wait_for_token(&client).await;
+                    client
+                }
                 None => log_in(url.clone()).await?,
             };
             let status = client
