@@ -82,7 +82,6 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
         self.write_all_at(data, offset)
     }
     /// Nothing calls this method. It exists because implementations for release 0.9.0 may define it.
-    #[doc(hidden)]
     fn allows_background_writes(&self) -> bool {
         false
     }
