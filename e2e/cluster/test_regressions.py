@@ -15,6 +15,8 @@ from e2e.lab.tools import ROOT, kelson, require
 APPLY = "kelson cluster apply . --yes"
 GIT = "git -c user.name=operator -c user.email=operator@example.com"
 NEW_DISK = "/srv/new-disk"
+# Files are compared by times that have a resolution of one second, and a colleague's change comes later than that.
+OLD_COPY = "cp -R . ~/old; find ~/old -exec touch -d '1 minute ago' {} +"
 # `openssl ca` is the only subcommand that can set the start of a certificate's validity.
 CA_CONFIGURATION = """[ca]
 default_ca = own
@@ -343,3 +345,34 @@ def test_a_recovery_from_a_copy_from_before_a_move_gives_no_advice_that_hides_th
     site.fails(recover, "m1, m3 have their data and are a quorum")
     site.run(APPLY)
     site.check(*site.hosts)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("command", ["replace . m3", "restore . ~/backup.db"])
+def test_a_rescue_from_a_copy_that_missed_an_edit_for_one_member_keeps_that_edit(lab, command):
+    """The other hosts match the old copy, so only the times of the files show that the copy is outdated."""
+    site = Site(lab, 3, 3)
+    m3 = site.hosts[2]
+    site.run(f"for member in m1 m2 m3; do echo old > $member/extra; done; {APPLY}; {OLD_COPY}")
+    site.put("first")
+    site.run(f"echo ETCD_QUOTA_BACKEND_BYTES=3GiB >> m3/kelson.env; echo new > m3/extra; {APPLY}; kelson snapshot save ~/backup.db")
+    m3.run("systemctl stop kelson; rm -r /var/lib/kelson/member")
+    site.run(f"cd ~; mv prod newer; mv old prod; cd prod; kelson cluster {command} --yes")
+    assert site.check(*site.hosts)[2]["database"]["quota_bytes"] == 3 << 30
+    assert m3.run("cat /etc/kelson/extra").strip() == "new"
+
+
+@pytest.mark.release
+def test_a_copy_from_before_a_second_move_of_the_data_does_not_move_it_back(lab):
+    site = Site(lab, 3, 3)
+    m3 = site.hosts[2]
+    site.run(f"sed -i 's|^ETCD_DATA_DIR=.*|ETCD_DATA_DIR=/srv/first|' m?/kelson.env; {APPLY}; {OLD_COPY}")
+    site.put("first")
+    m3.run(f"systemctl stop kelson; mv /srv/first {NEW_DISK}")
+    site.run(f"sed -i 's|=/srv/first|={NEW_DISK}|' m3/kelson.env; {APPLY}; cd ~; mv prod newer; mv old prod; cd prod")
+    m3.run(f"systemctl stop kelson; rm -r {NEW_DISK}/member")
+    replace = "kelson cluster replace . m3 --yes"
+    site.refuses(replace, "this copy may be outdated")
+    site.run(f"{suggested_command(site.fails(replace, NEW_DISK), 'kelson cluster pull')} --yes; {replace}")
+    site.check(*site.hosts)
+    m3.run(f"test -e {NEW_DISK}/member/identity && test ! -e /srv/first/member")

@@ -1,6 +1,7 @@
 //! [`DesiredMember`]: one member's files and settings, validated by the code with which that member will read
 //! them.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -59,6 +60,8 @@ pub(crate) struct DesiredMember {
     /// The variables and the settings of all of its sources.
     pub flattened: Variables,
     pub files: Files,
+    /// When each of `files` was last written in the cluster directory, in seconds since 1970.
+    pub modified_at: BTreeMap<String, i64>,
     /// The path in `files` of the member's data encryption keys.
     pub key_file: Option<String>,
     /// The absolute paths of its certificates, each with that of its key.
@@ -104,6 +107,15 @@ impl DesiredMember {
         let settings = validate(&sources).with_context(settings_file)?;
         let mut member =
             Self::of(location.address.as_deref(), &settings, &sources).with_context(settings_file)?;
+        member.modified_at = files
+            .keys()
+            .filter_map(|file| {
+                Some((
+                    file.clone(),
+                    directory.modified_at(&format!("{}/{file}", location.path))?,
+                ))
+            })
+            .collect();
         if let Some(file) = &member.key_file {
             data_keys::check(&files[file]).with_context(|| show(file))?;
         }
@@ -303,6 +315,7 @@ impl DesiredMember {
             variables: sources.variables.clone(),
             flattened,
             files: sources.files.clone(),
+            modified_at: BTreeMap::new(),
             key_file: key_path
                 .and_then(|path| delivered_path(&path))
                 .filter(|file| sources.files.contains_key(file)),

@@ -21,7 +21,7 @@ use super::health::{self, Health};
 use super::progress::{Failure, Progress};
 use super::recreation::{self, Recreation};
 use super::revocations::Revocations;
-use super::unconfirmed::{self, Unconfirmed};
+use super::unconfirmed::Unconfirmed;
 use super::{ownership, start, target};
 use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
 use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember, Scope};
@@ -568,8 +568,11 @@ impl Site {
                 .filter(|_| self.may_start_with_own_settings())
         };
         let outdated_place = || {
-            unconfirmed::return_to_default_place(&self.wanted, &self.facts, self.intent, directory)
-                .filter(|_| self.is_recreated())
+            if !self.is_recreated() {
+                return None;
+            }
+            self.unconfirmed
+                .outdated_place(&self.wanted, &self.facts, self.intent, directory)
         };
         invalid_delivery
             .or_else(|| self.contradiction(directory))

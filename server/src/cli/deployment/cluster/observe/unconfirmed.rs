@@ -10,6 +10,10 @@
 //! The directory's version still wins if the log records it, or if most other machines have it. `replace`
 //! puts only one member at risk, so it also deploys a version that is meant for that member alone. The
 //! condition is that most other machines match the directory too, because the copy may be outdated otherwise.
+//!
+//! The other machines cannot show that a copy has missed a colleague's edit for this member alone. The
+//! modification times can: a file that was last written before the machine got its own holds no newer edit.
+//! The times are used only to hold a version back, because a fresh checkout makes every file look new.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -49,6 +53,8 @@ pub(super) struct Unconfirmed {
     pub variables: BTreeSet<String>,
     /// Paths below `/etc/kelson`, such as that of a bucket's credentials.
     pub files: BTreeSet<String>,
+    /// Whether the machine's `kelson.env` was written after the cluster directory's.
+    pub has_newer_settings: bool,
 }
 
 impl Unconfirmed {
@@ -73,6 +79,7 @@ impl Unconfirmed {
                 && !is_logged(Change::Set { variable })
                 && is_unconfirmed(
                     (wanted, facts),
+                    MEMBER_SETTINGS,
                     intent,
                     peers,
                     |member| member.variables.get(*variable).cloned(),
@@ -85,6 +92,7 @@ impl Unconfirmed {
                 && !is_logged(Change::Replaced { file })
                 && is_unconfirmed(
                     (wanted, facts),
+                    file,
                     intent,
                     peers,
                     |member| member.files.get(*file).map(|contents| sha256_hex(contents)),
@@ -99,43 +107,60 @@ impl Unconfirmed {
                 .cloned()
                 .collect(),
             files: wanted.files.keys().filter(is_unconfirmed_file).cloned().collect(),
+            has_newer_settings: is_newer_on_machine(wanted, facts, MEMBER_SETTINGS),
         }
+    }
+
+    /// Returns the refusal to re-create the member `wanted` with its data or its WAL at another place than
+    /// its machine has, if an outdated copy of the cluster directory is the likely cause of the difference.
+    /// The machine's place may also be a disk that has failed, so neither place is a safe choice.
+    /// `directory` is the path of the cluster directory, quoted for a shell.
+    pub(super) fn outdated_place(
+        &self,
+        wanted: &DesiredMember,
+        facts: &Facts,
+        intent: Intent,
+        directory: &str,
+    ) -> Option<String> {
+        let installed = facts.settings.as_ref()?;
+        let name = &wanted.name;
+        let has_data = facts.data != Data::None || facts.has_data_elsewhere;
+        // After a `push`, `recover` would no longer find this data, which may have the newest writes.
+        let way_back = if intent == Intent::Join && has_data {
+            "You can move the data once the cluster is healthy".to_owned()
+        } else {
+            format!(
+                "If you are sure that this copy is up to date, stop the member and run 'kelson cluster push \
+                 {directory} {name}' instead, which deploys all of its settings"
+            )
+        };
+        let defaults = [("ETCD_DATA_DIR", DEFAULT_DATA_DIR), ("ETCD_WAL_DIR", "")];
+        defaults.into_iter().find_map(|(variable, default)| {
+            let [on_machine, in_directory] = [installed, &wanted.variables]
+                .map(|settings| settings.get(variable).filter(|place| !place.is_empty()))
+                .map(|place| place.map_or(default, String::as_str));
+            let evidence = if Path::new(on_machine) == Path::new(in_directory) {
+                return None;
+            } else if in_directory == default {
+                "the default".to_owned()
+            } else if self.has_newer_settings {
+                format!("{in_directory} in a {MEMBER_SETTINGS} that is older than the host's")
+            } else {
+                return None;
+            };
+            Some(format!(
+                "its host has {variable}={on_machine}, but the cluster directory has {evidence}, so this copy \
+                 may be outdated. To keep the host's setting, run 'kelson cluster pull {directory}', and then \
+                 this command again. {way_back}"
+            ))
+        })
     }
 }
 
-/// Returns the refusal to re-create the member `wanted` at the default place of its data or its WAL, if its
-/// machine has another place. An outdated copy of the cluster directory is the likely cause. But the other
-/// place may also be a disk that has failed, so neither place is a safe choice. `directory` is the path of
-/// the cluster directory, quoted for a shell.
-pub(super) fn return_to_default_place(
-    wanted: &DesiredMember,
-    facts: &Facts,
-    intent: Intent,
-    directory: &str,
-) -> Option<String> {
-    let installed = facts.settings.as_ref()?;
-    let name = &wanted.name;
-    let has_data = facts.data != Data::None || facts.has_data_elsewhere;
-    // After a `push`, `recover` would no longer find this data, which may have the newest writes.
-    let way_back = if intent == Intent::Join && has_data {
-        "You can move the data once the cluster is healthy".to_owned()
-    } else {
-        format!(
-            "If you are sure that this copy is up to date, stop the member and run 'kelson cluster push \
-             {directory} {name}' instead, which deploys all of its settings"
-        )
-    };
-    let defaults = [("ETCD_DATA_DIR", DEFAULT_DATA_DIR), ("ETCD_WAL_DIR", "")];
-    defaults.into_iter().find_map(|(variable, default)| {
-        let place = installed.get(variable).filter(|place| *place != default)?;
-        (wanted.variables.get(variable).map_or("", String::as_str) == default).then(|| {
-            format!(
-                "its host has {variable}={place}, but the cluster directory has the default, so this copy may \
-                 be outdated. To keep {place}, run 'kelson cluster pull {directory}', and then this command \
-                 again. {way_back}"
-            )
-        })
-    })
+/// Whether the machine's `file` was written after the cluster directory's.
+fn is_newer_on_machine(wanted: &DesiredMember, facts: &Facts, file: &str) -> bool {
+    let times = facts.modified_at.get(file).zip(wanted.modified_at.get(file));
+    times.is_some_and(|(on_machine, in_directory)| on_machine > in_directory)
 }
 
 /// Whether `file` is a record, a data key or a TLS file. Their contents show which version is newer.
@@ -148,10 +173,11 @@ fn has_own_rules(wanted: &DesiredMember, file: &str) -> bool {
         || wanted.trust_files.iter().any(is_trust_file)
 }
 
-/// Whether a machine has another version of one variable or file than the cluster directory, and the other
-/// members give no reason to prefer the directory's. The two functions look up that version.
+/// Whether a machine has another version of `file`, or of one variable in it, than the cluster directory, and
+/// there is no reason to prefer the directory's. The two functions look up that version.
 fn is_unconfirmed(
     (wanted, facts): (&DesiredMember, &Facts),
+    file: &str,
     intent: Intent,
     peers: &[Peer<'_>],
     in_directory: impl Fn(&DesiredMember) -> Option<String>,
@@ -160,6 +186,9 @@ fn is_unconfirmed(
     let version = in_directory(wanted);
     if on_machine(facts) == version {
         return false;
+    }
+    if is_newer_on_machine(wanted, facts, file) {
+        return true;
     }
     let agreements: Vec<bool> = peers
         .iter()

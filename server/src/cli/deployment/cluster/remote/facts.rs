@@ -80,6 +80,8 @@ pub(crate) struct Facts {
     pub listeners: Vec<Listener>,
     /// The SHA-256 of those of the member's files that it has, by their paths.
     pub digests: BTreeMap<String, String>,
+    /// When each of those files was last written, in seconds since 1970.
+    pub modified_at: BTreeMap<String, i64>,
     /// The data in the directories that the cluster's directory names.
     pub data: Data,
     /// Whether the data records that its member has learned of its removal.
@@ -243,6 +245,10 @@ impl Facts {
             digests: values("digest")
                 .filter_map(|line| line.split_once("  "))
                 .map(|(digest, path)| (path.to_owned(), digest.to_owned()))
+                .collect(),
+            modified_at: values("modified_at")
+                .filter_map(|line| line.split_once(' '))
+                .filter_map(|(seconds, path)| Some((path.to_owned(), seconds.parse().ok()?)))
                 .collect(),
             data: match decoded_text("identity").as_deref().and_then(identity) {
                 // An interrupted restore may have replaced only some files, so the identity proves nothing.

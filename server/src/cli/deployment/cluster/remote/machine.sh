@@ -117,6 +117,7 @@ print_facts() { # KEY_FILE 'ADDRESS...' FILE...
   done
   shift 2
   (cd $CONFIG && sha256sum -- "$@") 2> /dev/null | sed 's/^/digest /'
+  (cd $CONFIG && stat -L -c '%Y %n' -- "$@") 2> /dev/null | sed 's/^/modified_at /'
 }
 
 print_service() {
