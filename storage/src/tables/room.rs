@@ -47,8 +47,11 @@ pub(super) struct RoomCheck {
 /// The size of a copy, as the last complete [`RoomCheck`] has measured it.
 #[derive(Clone, Copy)]
 pub(super) struct CopySize {
-    /// The measured size, less the rows that may have been deleted after they were counted.
-    bytes: u64,
+    /// The size with which the check has ended.
+    likely_bytes: u64,
+    /// The measured size, less the rows that may have been deleted after they were counted. It leaves out the
+    /// growth during the measurement, because new rows may have been counted in the place of deleted ones.
+    least_bytes: u64,
     compresses: bool,
     /// The totals at the end of the measurement.
     totals: Totals,
@@ -86,7 +89,8 @@ impl RoomCheck {
         let totals = tables.totals(compresses);
         let bytes = measured + totals.held_bytes.saturating_sub(self.began.held_bytes);
         tables.writer.lock().copy_size = Some(CopySize {
-            bytes: bytes.saturating_sub(totals.freed_since(self.began)),
+            likely_bytes: bytes,
+            least_bytes: measured.saturating_sub(totals.freed_since(self.began)),
             compresses,
             totals,
         });
@@ -113,7 +117,12 @@ impl CopySize {
     fn at_least(self, now: Totals) -> u64 {
         let added_bytes = now.written_bytes().saturating_sub(self.totals.written_bytes());
         let revoked_bytes = self.totals.leases.saturating_sub(now.leases) * LEASE_BYTES;
-        (self.bytes + added_bytes).saturating_sub(now.freed_since(self.totals) + revoked_bytes)
+        (self.least_bytes + added_bytes).saturating_sub(now.freed_since(self.totals) + revoked_bytes)
+    }
+
+    /// Returns the likely size of a copy at the totals `now`. It is never less than [`Self::at_least`].
+    fn likely(self, now: Totals) -> u64 {
+        (self.likely_bytes + now.held_bytes).saturating_sub(self.totals.held_bytes)
     }
 }
 
@@ -184,8 +193,11 @@ impl Tables {
         }
         let began = self.totals(compresses);
         let known = self.writer.lock().copy_size;
-        if let Some(known) = known.filter(|known| known.compresses == compresses) {
-            self.check_room(known.at_least(began))?;
+        if let Some(known) = known.filter(|known| known.compresses == compresses)
+            && self.check_room(known.at_least(began)).is_err()
+        {
+            // The refusal states how much space to provide, and the lower bound would be too little.
+            self.check_room(known.likely(began))?;
         }
         let measurement = Measurement::new(self, compresses)?;
         Ok(Some(RoomCheck { measurement, began }))

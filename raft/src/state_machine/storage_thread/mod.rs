@@ -289,7 +289,7 @@ impl Writer {
             checkpointer.cancel_rewrite();
         }
         if let Some(failure) = checkpointer.take_index_file_failure() {
-            tracing::warn!(%failure, "could not write the index file; the next startup reads all rows");
+            tracing::warn!(%failure, "could not write the index file; the next startup may take longer");
         }
         drop(checkpointer);
 

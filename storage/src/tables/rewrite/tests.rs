@@ -162,6 +162,41 @@ fn rows_that_are_deleted_after_they_were_measured_make_room() {
 }
 
 #[test]
+fn large_rows_that_were_measured_in_the_place_of_deleted_ones_count_once_in_a_retry() {
+    const LARGE_BYTES: usize = 1_000_000;
+    let (volume, tables) = filled(FaultyDisk::new(), Path::new("/d"), SCARCE_BYTES);
+    let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
+    let mut batch = deletions(ROWS - 4..ROWS);
+    let row = Arc::new(Row {
+        kv: vec![7; LARGE_BYTES].into(),
+        ..Row::default()
+    });
+    batch.rows = (ROWS..ROWS + 4)
+        .map(|number| (revision(number), Arc::clone(&row)))
+        .collect();
+    tables.write(&batch, true).unwrap();
+    while let Ok(replaced) = rewrite.step() {
+        assert!(replaced.is_none());
+    }
+    volume
+        .free_bytes
+        .store(TIGHT_BYTES + 5 * LARGE_BYTES as u64, Ordering::Relaxed);
+    attempt(&tables).unwrap();
+}
+
+#[test]
+fn a_repeated_refusal_names_enough_space() {
+    let (volume, tables) = filled(FaultyDisk::new(), Path::new("/d"), 0);
+    attempt(&tables).unwrap_err();
+    tables.write(&deletions(0..ROWS / 20), true).unwrap();
+    let refusal = attempt(&tables).unwrap_err().to_string();
+    let (_, rest) = refusal.split_once("a rewrite needs ").unwrap();
+    let mebibytes: u64 = rest.split_once(' ').unwrap().0.parse().unwrap();
+    volume.free_bytes.store(mebibytes << 20, Ordering::Relaxed);
+    attempt(&tables).unwrap();
+}
+
+#[test]
 fn small_rows_that_had_a_page_each_make_room_when_they_are_deleted() {
     const PAIRS: u64 = 500;
     let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), TIGHT_BYTES);
