@@ -331,7 +331,7 @@ def test_a_recovery_from_a_copy_from_before_a_move_gives_no_advice_that_hides_th
     """After a `push`, the recovery would not find the data of m3, and would choose m1, which lacks the last write."""
     site = Site(lab, 3, 3)
     m1, m2, m3 = site.hosts
-    site.run(f"{APPLY}; cp -R . ~/old")
+    site.run(f"{APPLY}; {OLD_COPY}")
     m3.run(f"systemctl stop kelson; cp -a /var/lib/kelson {NEW_DISK}; rm -r /var/lib/kelson/member")
     site.run(f"sed -i 's|^ETCD_DATA_DIR=.*|ETCD_DATA_DIR={NEW_DISK}|' m3/kelson.env; {APPLY}; cd ~; mv prod newer; mv old prod; cd prod")
     m1.run("systemctl stop kelson")
@@ -363,7 +363,8 @@ def test_a_rescue_from_a_copy_that_missed_an_edit_for_one_member_keeps_that_edit
 
 
 @pytest.mark.release
-def test_a_copy_from_before_a_second_move_of_the_data_does_not_move_it_back(lab):
+@pytest.mark.parametrize(("remedy", "place"), [("kelson cluster pull", NEW_DISK), ("touch", "/srv/first")], ids=["pull", "touch"])
+def test_a_copy_from_before_a_second_move_of_the_data_does_not_move_it_back_unasked(lab, remedy, place):
     site = Site(lab, 3, 3)
     m3 = site.hosts[2]
     site.run(f"sed -i 's|^ETCD_DATA_DIR=.*|ETCD_DATA_DIR=/srv/first|' m?/kelson.env; {APPLY}; {OLD_COPY}")
@@ -373,6 +374,30 @@ def test_a_copy_from_before_a_second_move_of_the_data_does_not_move_it_back(lab)
     m3.run(f"systemctl stop kelson; rm -r {NEW_DISK}/member")
     replace = "kelson cluster replace . m3 --yes"
     site.refuses(replace, "this copy may be outdated")
-    site.run(f"{suggested_command(site.fails(replace, NEW_DISK), 'kelson cluster pull')} --yes; {replace}")
+    command = suggested_command(site.fails(replace, NEW_DISK), remedy)
+    site.run(f"{command}{'' if remedy == 'touch' else ' --yes'}; {replace}")
     site.check(*site.hosts)
-    m3.run(f"test -e {NEW_DISK}/member/identity && test ! -e /srv/first/member")
+    assert m3.run("ls -d /srv/*/member").split() == [f"{place}/member"]
+
+
+@pytest.mark.release
+def test_a_removed_member_whose_data_had_moved_can_be_added_again(lab):
+    """The new member gets the default path from the first member's settings, while its host still names the old path."""
+    site = Site(lab, 3, 3)
+    site.run(f"sed -i 's|^ETCD_DATA_DIR=.*|ETCD_DATA_DIR={NEW_DISK}|' m3/kelson.env; {APPLY}")
+    site.put("first")
+    site.run("kelson cluster remove . m3 --yes; kelson cluster add . m3=10.0.0.3 --yes")
+    site.check(*site.hosts)
+
+
+@pytest.mark.release
+def test_a_restore_to_an_unusable_path_is_repeated_after_the_edit_is_undone(lab):
+    """The unit hides /home from the member."""
+    site = Site(lab, 1, 1)
+    site.run(APPLY)
+    site.put("first")
+    restore = "kelson cluster restore . ~/backup.db --yes"
+    site.run("kelson snapshot save ~/backup.db; cp m1/kelson.env ~; sed -i 's|^ETCD_DATA_DIR=.*|ETCD_DATA_DIR=/home/data|' m1/kelson.env")
+    site.fails(restore, "cannot access data directory")
+    site.run(f"cp ~/kelson.env m1; {restore}")
+    site.check(*site.hosts)

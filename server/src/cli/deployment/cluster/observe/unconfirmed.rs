@@ -21,14 +21,14 @@ use std::path::Path;
 use super::target::FORCE;
 use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
 use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::cluster::world::{Data, Intent};
+use crate::cli::deployment::cluster::world::Intent;
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
 use crate::cli::deployment::setup::environment::PEER_URLS;
-use crate::cli::deployment::setup::revocation;
 use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
 use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, delivered_path};
 use crate::cli::deployment::setup::trust_log::{self, Change};
+use crate::cli::deployment::setup::{certificate, revocation};
 
 /// The variables that say where a member and its data are, and which role it has. The commands plan with the
 /// cluster directory's values of these.
@@ -124,43 +124,48 @@ impl Unconfirmed {
     ) -> Option<String> {
         let installed = facts.settings.as_ref()?;
         let name = &wanted.name;
-        let has_data = facts.data != Data::None || facts.has_data_elsewhere;
-        // After a `push`, `recover` would no longer find this data, which may have the newest writes.
-        let way_back = if intent == Intent::Join && has_data {
-            "You can move the data once the cluster is healthy".to_owned()
-        } else {
-            format!(
-                "If you are sure that this copy is up to date, stop the member and run 'kelson cluster push \
-                 {directory} {name}' instead, which deploys all of its settings"
-            )
-        };
         let defaults = [("ETCD_DATA_DIR", DEFAULT_DATA_DIR), ("ETCD_WAL_DIR", "")];
         defaults.into_iter().find_map(|(variable, default)| {
             let [on_machine, in_directory] = [installed, &wanted.variables]
                 .map(|settings| settings.get(variable).filter(|place| !place.is_empty()))
                 .map(|place| place.map_or(default, String::as_str));
-            let evidence = if Path::new(on_machine) == Path::new(in_directory) {
+            if Path::new(on_machine) == Path::new(in_directory) {
                 return None;
-            } else if in_directory == default {
-                "the default".to_owned()
+            }
+            // A fresh checkout from before the first move of the data has new files too. Only `replace`
+            // refuses that, because after a `push`, `recover` would not find data with the newest writes.
+            let (evidence, confirmation) = if intent == Intent::Replace && in_directory == default {
+                (
+                    "the default".to_owned(),
+                    format!(
+                        "stop the member and run 'kelson cluster push {directory} {name}' instead, which \
+                         deploys all of its settings"
+                    ),
+                )
             } else if self.has_newer_settings {
-                format!("{in_directory} in a {MEMBER_SETTINGS} that is older than the host's")
+                (
+                    format!("another value, in a {MEMBER_SETTINGS} that is older than the host's"),
+                    format!("run 'touch {directory}/{name}/{MEMBER_SETTINGS}' instead"),
+                )
             } else {
                 return None;
             };
             Some(format!(
                 "its host has {variable}={on_machine}, but the cluster directory has {evidence}, so this copy \
                  may be outdated. To keep the host's setting, run 'kelson cluster pull {directory}', and then \
-                 this command again. {way_back}"
+                 this command again. If you are sure that this copy is up to date, {confirmation}"
             ))
         })
     }
 }
 
-/// Whether the machine's `file` was written after the cluster directory's.
+/// Whether the machine's `file` was written after the cluster directory's. A time in the future shows only
+/// that a clock is wrong, and an empty file is more likely damaged than edited.
 fn is_newer_on_machine(wanted: &DesiredMember, facts: &Facts, file: &str) -> bool {
+    let now = certificate::now().unix_timestamp();
     let times = facts.modified_at.get(file).zip(wanted.modified_at.get(file));
-    times.is_some_and(|(on_machine, in_directory)| on_machine > in_directory)
+    times.is_some_and(|(on_machine, in_directory)| on_machine > in_directory && *on_machine <= now)
+        && facts.digests.get(file) != Some(&sha256_hex(b""))
 }
 
 /// Whether `file` is a record, a data key or a TLS file. Their contents show which version is newer.

@@ -177,53 +177,67 @@ fn a_recreated_member_gets_no_shared_edit_that_the_cluster_does_not_run_with() {
     }
 }
 
-/// Returns the facts of a machine that runs `installed`, and got its files `seconds` after those of `wanted`
-/// were written.
-fn deployed_later(installed: &DesiredMember, wanted: &DesiredMember, seconds: i64) -> Facts {
-    let times = wanted
-        .modified_at
-        .iter()
-        .map(|(file, time)| (file.clone(), time + seconds));
-    Facts {
-        modified_at: times.collect(),
+/// Returns `wanted` with files that were written an hour ago, and the facts of a machine that got the files
+/// of `installed` `seconds` later.
+fn deployed_later(wanted: &DesiredMember, installed: &DesiredMember, seconds: i64) -> (DesiredMember, Facts) {
+    let hour_ago = certificate::now().unix_timestamp() - 3600;
+    let times = |time: i64| wanted.files.keys().map(|file| (file.clone(), time)).collect();
+    let facts = Facts {
+        modified_at: times(hour_ago + seconds),
         ..running(installed)
-    }
+    };
+    let wanted = DesiredMember {
+        modified_at: times(hour_ago),
+        ..wanted.clone()
+    };
+    (wanted, facts)
 }
 
 #[test]
 fn a_machine_keeps_an_edit_for_it_alone_that_is_newer_than_the_cluster_directory() {
-    let wanted = member();
+    let mut wanted = member();
+    wanted.files.insert("edited".to_owned(), "old".into());
+    wanted.files.insert("truncated".to_owned(), "old".into());
     let mut edited = wanted.clone();
     set(&mut edited, "ETCD_LOG_LEVEL", "warn");
+    edited.files.insert("edited".to_owned(), "new".into());
+    edited.files.insert("truncated".to_owned(), Vec::new());
     let as_wanted = running(&wanted);
     let peers = [(&wanted, Some(&as_wanted)); 2];
+    let edits = &["ETCD_LOG_LEVEL", "edited"][..];
     for intent in [Intent::Replace, Intent::Join] {
-        for (seconds, expected) in [(1, &["ETCD_LOG_LEVEL"][..]), (0, &[]), (-1, &[])] {
-            let facts = deployed_later(&edited, &wanted, seconds);
+        // The last of these times is in the future.
+        for (seconds, expected) in [(1, edits), (0, &[]), (-1, &[]), (7200, &[])] {
+            let (wanted, facts) = deployed_later(&wanted, &edited, seconds);
             let kept = Unconfirmed::of(&wanted, &facts, intent, false, &peers);
-            assert_eq!(Vec::from_iter(kept.variables), expected, "{seconds}");
+            let items: Vec<_> = kept.variables.into_iter().chain(kept.files).collect();
+            assert_eq!(items, expected, "{seconds}");
         }
     }
 }
 
 #[test]
 fn another_place_for_the_data_is_refused_only_if_the_copy_looks_outdated() {
-    let is_refused = |in_directory: &str, on_machine: &str, seconds: i64| {
-        let wanted = member_with(in_directory);
-        let facts = deployed_later(&member_with(on_machine), &wanted, seconds);
-        let kept = Unconfirmed::of(&wanted, &facts, Intent::Replace, false, &[]);
-        kept.outdated_place(&wanted, &facts, Intent::Replace, "DIR")
-            .is_some()
-    };
     for variable in ["ETCD_DATA_DIR", "ETCD_WAL_DIR"] {
-        let at = |place: &str| format!("{variable}={place}\n");
-        assert!(is_refused(&at("/srv/a"), &at("/srv/b"), 1));
-        assert!(!is_refused(&at("/srv/a"), &at("/srv/b"), -1));
-        assert!(!is_refused(&at("/srv/a"), &at("/srv/a/"), 1));
-        assert!(is_refused(&at("/srv/a"), "", 1));
-        assert!(!is_refused(&at("/srv/a"), "", -1));
-        // A fresh checkout of an outdated commit has new files.
-        assert!(is_refused("", &at("/srv/b"), -1));
-        assert!(!is_refused("", "", 1));
+        let at = |place: &str| member_with(&format!("{variable}={place}\n"));
+        let (default, first, second) = (member(), at("/srv/a"), at("/srv/b"));
+        // The last column says whether `replace` and `restore` are refused.
+        for (in_directory, on_machine, seconds, expected) in [
+            (&first, &second, 1, [true, true]),
+            (&first, &second, -1, [false, false]),
+            (&first, &at("/srv/a/"), 1, [false, false]),
+            (&first, &default, 1, [true, true]),
+            (&first, &default, -1, [false, false]),
+            (&default, &second, 1, [true, true]),
+            (&default, &second, -1, [true, false]),
+            (&default, &default, 1, [false, false]),
+        ] {
+            let (wanted, facts) = deployed_later(in_directory, on_machine, seconds);
+            let is_refused = [Intent::Replace, Intent::Join].map(|intent| {
+                let kept = Unconfirmed::of(&wanted, &facts, intent, false, &[]);
+                kept.outdated_place(&wanted, &facts, intent, "DIR").is_some()
+            });
+            assert_eq!(is_refused, expected, "{variable} {} {seconds}", wanted.data_dir);
+        }
     }
 }
