@@ -341,6 +341,8 @@ def test_a_recovery_from_a_copy_from_before_a_move_gives_no_advice_that_hides_th
     recover = "kelson cluster recover . --without m2 --yes"
     refusal = site.fails(recover, "this copy may be outdated")
     assert "cluster push" not in refusal
+    site.run(suggested_command(refusal, "touch"))
+    site.fails(recover, "m1, m3 have their data and are a quorum")
     site.run(f"{suggested_command(refusal, 'kelson cluster pull')} --yes")
     site.fails(recover, "m1, m3 have their data and are a quorum")
     site.run(APPLY)
