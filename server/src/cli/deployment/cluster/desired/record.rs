@@ -181,7 +181,16 @@ impl Record {
                 .any(|identity| identity.cluster_id == cluster_id),
             false => restore.snapshot.exists(),
         };
-        has_data && !is_given_up
+        // A resumed restore would start the members at the old path again, although the operator has changed
+        // that path, probably because they cannot use it.
+        let is_misplaced = |host: &HostState| {
+            host.changes_data_directory
+                && host
+                    .identity()
+                    .is_some_and(|identity| identity.cluster_id == cluster_id)
+        };
+        let needs_other_path = world.serving_views().next().is_none() && world.hosts().any(is_misplaced);
+        has_data && !is_given_up && !needs_other_path
     }
 
     /// Whether the machines may hold the data of two clusters.
