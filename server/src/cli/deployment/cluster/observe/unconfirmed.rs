@@ -43,6 +43,10 @@ const ALWAYS_DEPLOYED: [&str; 8] = [
     FORCE,
 ];
 
+/// How old a machine's facts can be. A larger difference between its time and the workstation's comes from
+/// their clocks.
+const OBSERVATION_SECONDS_MAX: i64 = 60;
+
 /// A member of the cluster directory, and its machine if that is reachable and has the member's settings.
 pub(super) type Peer<'a> = (&'a DesiredMember, Option<&'a Facts>);
 
@@ -159,12 +163,16 @@ impl Unconfirmed {
     }
 }
 
-/// Whether the machine's `file` was written after the cluster directory's. A time in the future shows only
-/// that a clock is wrong, and an empty file is more likely damaged than edited.
+/// Whether the machine's `file` was written after the cluster directory's. A time in the machine's own future
+/// shows only that its clock was wrong, and an empty file is more likely damaged than edited.
 fn is_newer_on_machine(wanted: &DesiredMember, facts: &Facts, file: &str) -> bool {
-    let now = certificate::now().unix_timestamp();
+    let now = facts.now().unix_timestamp();
+    let skew = match now - certificate::now().unix_timestamp() {
+        seconds if seconds.abs() > OBSERVATION_SECONDS_MAX => seconds,
+        _ => 0,
+    };
     let times = facts.modified_at.get(file).zip(wanted.modified_at.get(file));
-    times.is_some_and(|(on_machine, in_directory)| on_machine > in_directory && *on_machine <= now)
+    times.is_some_and(|(on_machine, in_directory)| on_machine - skew > *in_directory && *on_machine <= now)
         && facts.digests.get(file) != Some(&sha256_hex(b""))
 }
 

@@ -217,6 +217,19 @@ fn a_machine_keeps_an_edit_for_it_alone_that_is_newer_than_the_cluster_directory
 }
 
 #[test]
+fn the_times_of_files_are_corrected_for_the_clock_of_the_machine() {
+    let member = member();
+    for skew in [-3 * 86_400, -600, 600, 3 * 86_400] {
+        for (seconds, is_newer) in [(30, true), (-30, false)] {
+            let (wanted, mut facts) = deployed_later(&member, &member, seconds + skew);
+            facts.time = Some(certificate::now() + time::Duration::seconds(skew));
+            let kept = Unconfirmed::of(&wanted, &facts, Intent::Replace, false, &[]);
+            assert_eq!(kept.has_newer_settings, is_newer, "{skew} {seconds}");
+        }
+    }
+}
+
+#[test]
 fn another_place_for_the_data_is_refused_only_if_the_copy_looks_outdated() {
     for variable in ["ETCD_DATA_DIR", "ETCD_WAL_DIR"] {
         let at = |place: &str| member_with(&format!("{variable}={place}\n"));
