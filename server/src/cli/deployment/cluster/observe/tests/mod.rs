@@ -14,10 +14,9 @@ use crate::cli::deployment::cluster::desired::{self, Credentials, DesiredMember,
 use crate::cli::deployment::cluster::preflight;
 use crate::cli::deployment::cluster::remote::facts::{Facts, Listener};
 use crate::cli::deployment::cluster::world::{Condition, Data, Entry, Identity, Suffrage, View};
-use crate::cli::deployment::setup::certificate::{self, Certificate};
+use crate::cli::deployment::setup::certificate;
 use crate::cli::deployment::setup::digest::sha256_hex;
 use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::env_file;
 use crate::cli::deployment::setup::trust_log::Log;
 use crate::cli::deployment::setup::{certs, init, revocation};
 
