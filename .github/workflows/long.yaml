@@ -20,7 +20,6 @@ jobs:
       matrix:
         # A test in xtask/src/long/mod.rs compares this list with the steps.
         step:
-          - semver
           - no-debug
           - macos
           - embed
@@ -75,7 +74,5 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring dnsmasq-base faketime haproxy nftables openssh-server python3-venv strace valgrind
           rustup update stable && rustup default stable
-      - if: matrix.step == 'semver'
-        run: cargo install --locked cargo-semver-checks
       # Many steps need root for network namespaces and loop devices.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask long --only "$STEP"

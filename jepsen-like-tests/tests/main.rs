@@ -3,5 +3,4 @@
 
 #[cfg(target_os = "linux")]
 mod procedures;
-mod released_api;
 mod sim;

@@ -38,7 +38,6 @@ impl LeaderPriority {
 
 /// One founding member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct BootstrapMember {
     /// The member id, derived as etcd derives it.
     pub id: u64,
@@ -48,7 +47,6 @@ pub struct BootstrapMember {
 
 /// The settings of a node. They do not change while it runs.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeConfig {
     /// This member's id.
     pub id: u64,
@@ -94,7 +92,6 @@ pub use self::NodeOptions as MembershipOptions;
 ///
 /// A new field in [`NodeConfig`] would break the struct literals of its users, so new settings go here.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NodeOptions {
     /// Whether this member was added to a running cluster. It then never bootstraps: it starts with an empty
     /// log and waits for the leader. It must be set at every start of that member.

@@ -15,7 +15,6 @@ use crate::runtime::executor::Executor;
 /// The external dependencies of a node. The clock is not among them: it is tokio's, which a simulation
 /// pauses.
 #[derive(Clone)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Environment {
     /// The file system that holds the data directory.
     pub disk: Arc<dyn Disk>,
@@ -34,7 +33,6 @@ pub struct Environment {
 
 /// When index files are written. Small values let a simulation write many of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IndexFilePolicy {
     /// Number of database rows below which no index file is written. Without one, startup reads every row.
     pub from_rows: u64,

@@ -5,7 +5,6 @@
 
 /// Why a proposal returned no outcome. Each variant states whether the command may still commit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ProposeError {
     /// The encoded command is larger than `max_request_bytes` allows. It never entered a log.
     #[error("request is too large")]
@@ -34,7 +33,6 @@ pub enum ProposeError {
 
 /// Why a linearizable read could not be confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ReadIndexError {
     /// The deadline passed.
     #[error("request timed out")]
@@ -49,7 +47,6 @@ pub enum ReadIndexError {
 
 /// Why a call to the leader failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaderCallError {
     /// No leader responded before the deadline.
     #[error("no leader")]
@@ -64,7 +61,6 @@ pub enum LeaderCallError {
 
 /// Why leadership was not transferred.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TransferError {
     /// This node is not the leader.
     #[error("not leader")]
@@ -79,7 +75,6 @@ pub enum TransferError {
 
 /// Why a membership change failed. Nothing has changed, unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ChangeError {
     /// The new id belongs to a member, or once did.
     #[error("member ID already exist")]

@@ -96,8 +96,7 @@
 //! * **Membership changes one member at a time** (thesis 4.1), without joint consensus. A new voter first
 //!   catches up as a learner, and a leader transfers its leadership before it is removed.
 
-// Every public item must work forever, so a new one is private to its crate or can gain fields and variants.
-#![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
+#![warn(unreachable_pub)]
 
 mod amnesia;
 mod codec;

@@ -33,7 +33,6 @@ pub use crate::quarantine::{refuse_diverged, refuse_diverged_member, refuse_outv
 
 /// The decoded content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Content {
     /// The empty entry with which a leader begins its term.
     Blank,
@@ -50,7 +49,6 @@ pub enum Content {
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Entry {
     /// The entry's term and index.
     pub position: LogPosition,
@@ -61,7 +59,6 @@ pub struct Entry {
 }
 
 /// A database with all that its log can add to it.
-#[non_exhaustive]
 pub struct Rescued {
     /// The state, whose position is the end of the usable log. All of it is in its tables.
     pub store: Store,

@@ -7,7 +7,6 @@ use tokio::time::Instant;
 
 /// The stages that a proposal has reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Stages {
     /// When it was last handed to a leader.
     pub sent: Option<Instant>,

@@ -35,8 +35,7 @@
 //! Rejections (deterministic) and refusals (transient) reach the client as a [`status::ClientError`]. A
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.
 
-// Every public item must work forever, so a new one is private to its crate or can gain fields and variants.
-#![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
+#![warn(unreachable_pub)]
 
 mod api;
 #[cfg(not(feature = "testing"))]

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 ///
 /// The texts that clients recognise live in the server's `status.rs`; these are for logs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Rejected {
     /// A revision below the compact revision, or a compaction at or below it.
     #[error("required revision has been compacted")]
@@ -55,7 +54,6 @@ pub enum Rejected {
 
 /// Why auth rejected a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Denied {
     /// The caller lacks a permission or the root role.
     #[error("permission denied")]
@@ -110,7 +108,6 @@ pub const RESCUE: &str = "replace the member; if no other has the data, restore 
 
 /// This member's own failure. It must stop: an answer it made up would drift from its peers.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Fault {
     /// A system call failed. A failed write or sync is never retried on the same file.
     #[error("{operation} {path}: {source}", path = path.display())]

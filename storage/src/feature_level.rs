@@ -21,7 +21,6 @@ pub const DOWNGRADE_VERSION_OF_LEVEL_3: &str = "3.7.3";
 
 /// A set of commands, apply rules and formats. Each level includes those below it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub enum FeatureLevel {
     /// Release 0.1.0. An empty store is at this level, because a new member replays the log from its start.
     #[default]

@@ -7,7 +7,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 /// A key-value pair, borrowed. Field names are etcd's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyValue<'a> {
     /// Field 1.
     pub key: &'a [u8],

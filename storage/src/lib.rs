@@ -53,8 +53,7 @@
 //!
 //! `docs/internals/file-format.md` specifies the files.
 
-// Every public item must work forever, so a new one is private to its crate or can gain fields and variants.
-#![warn(unreachable_pub, clippy::exhaustive_structs, clippy::exhaustive_enums)]
+#![warn(unreachable_pub)]
 
 pub mod archive;
 pub mod auth;

@@ -31,7 +31,6 @@ pub const CACHE_BYTES_DEFAULT: u64 = 32 * 1024 * 1024;
 
 /// How a member's cache is divided, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CacheBudget {
     /// Pages of the database.
     pub tables: usize,

@@ -2,7 +2,6 @@
 
 /// A cluster member, as recorded in the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberRecord {
     /// Member id, never 0.
     pub id: u64,

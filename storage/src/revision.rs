@@ -6,7 +6,6 @@ use std::fmt;
 ///
 /// The empty store stands at main revision 1, so the first write is revision 2 (etcd does the same).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Revision {
     /// Number of the changing command.
     pub main: u64,
@@ -49,7 +48,6 @@ impl fmt::Display for Revision {
 
 /// A place in the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogPosition {
     /// Term of the leader that proposed the entry.
     pub term: u64,

@@ -11,7 +11,6 @@ use super::file::IncarnationFile;
 
 /// What a member has recorded about itself and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Records {
     /// Why the directory must not be used, if a peer has contradicted it.
     pub refusal: Option<String>,

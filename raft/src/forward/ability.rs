@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 /// The state of a member that cannot serve writes and linearizable reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Inability {
     /// What keeps the member from serving.
     pub cause: InabilityCause,
@@ -24,7 +23,6 @@ pub struct Inability {
 
 /// What keeps a member from serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum InabilityCause {
     /// The member has no contact with a leader that a quorum follows.
     NoLeader,

@@ -36,7 +36,6 @@ const MEMORY: Duration = Duration::from_secs(10);
 
 /// A part of a member's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskPart {
     /// The write-ahead log.
     Wal,
@@ -46,7 +45,6 @@ pub enum DiskPart {
 
 /// Disk work that has made no progress for longer than a healthy disk explains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Stall {
     /// What is stalled; the WAL if both are.
     pub part: DiskPart,

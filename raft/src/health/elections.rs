@@ -21,7 +21,6 @@ const CHOSEN_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// Why a member became the leader. The discriminants are sent to peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ElectionReason {
     /// The winner has not reported a reason.
     #[default]
@@ -113,7 +112,6 @@ impl fmt::Display for ElectionReason {
 
 /// One leader change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Election {
     /// When this member learned of the new leader.
     pub at: Instant,

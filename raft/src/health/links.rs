@@ -29,7 +29,6 @@ pub(crate) fn link_timeout(election_timeout: Duration) -> Duration {
 
 /// A link that works in only one direction: `from` can dial `to`, and `to` cannot dial `from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct OneWayLink {
     /// The member whose connections work.
     pub from: u64,

@@ -38,7 +38,6 @@ use crate::type_config::{MembershipNow, voters_of};
 
 /// What is known of the health of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemberHealth {
     /// The median of its last 9 WAL fsyncs.
     pub fsync: Option<Duration>,

@@ -41,7 +41,6 @@ pub async fn respond(mut listener: Box<dyn Listener>, reply: &peer::AdoptionRepl
 
 /// How far a member is with the comparison of the cluster's data. It extends [`peer::AdoptionReply`].
 #[derive(Clone, PartialEq, prost::Message)]
-#[non_exhaustive]
 pub struct Comparison {
     /// Whether the member compares at all. Release 0.2.0 does not.
     #[prost(bool, tag = "16")]

@@ -40,7 +40,6 @@ pub fn encode_membership(members: &[MemberRecord]) -> Option<Bytes> {
 
 /// Where an imported member's log starts.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogStart {
     /// The position of the imported state.
     pub after: LogPosition,

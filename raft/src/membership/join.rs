@@ -50,7 +50,6 @@ pub(crate) struct ClusterReplyExtension {
 
 /// What a member reports about its cluster and itself.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Description {
     /// The cluster.
     pub cluster: peer::ClusterReply,

@@ -24,7 +24,6 @@ pub(crate) mod wire;
 /// A change of the membership. The caller chooses the id of a new member, so that a change can be repeated
 /// after a leader change. An id is never 0, and must be random: it may never have been used in this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MemberChange {
     /// Adds a member that the leader promotes once it has caught up.
     AddVoter {

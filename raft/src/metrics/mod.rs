@@ -184,7 +184,6 @@ impl Default for Metrics {
 
 /// The metrics of the traffic with one peer.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerMetrics {
     /// Bytes sent to the peer.
     pub sent_bytes: Counter,

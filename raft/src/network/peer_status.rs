@@ -26,7 +26,6 @@ const OWN_WATCHERS_EXPECTED: Duration = Duration::from_secs(5);
 
 /// What a peer has reported in its newest exchange with this member. They exchange once a second.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct PeerStatus {
     /// The peer's version of Kelson.
     pub release: String,

@@ -49,7 +49,6 @@ pub trait Listener: Send + 'static {
 }
 
 /// Unencrypted TCP with `TCP_NODELAY`.
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TcpTransport;
 
 impl Transport for TcpTransport {

@@ -21,7 +21,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// How a member stores its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StorageStatus {
     /// Bytes that the database file takes on the disk.
     pub disk_bytes: u64,

@@ -81,7 +81,6 @@ pub use crate::error::{LeaderCallError as AskLeaderError, ProposeError, ReadInde
 
 /// This node's view of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeStatus {
     /// This member's id.
     pub id: u64,

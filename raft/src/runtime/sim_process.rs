@@ -32,7 +32,6 @@ const TASKS_MIN: usize = 64;
 
 /// A kind of blocking work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Job {
     /// One step of the thread that writes the WAL.
     WalStep,

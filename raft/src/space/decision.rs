@@ -180,7 +180,6 @@ impl Default for LogLimit {
 
 /// What the cluster must do about space, as one member sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterDecision {
     /// Whether history should be discarded, because it fills the quota.
     pub history_fills_quota: bool,

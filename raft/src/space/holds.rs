@@ -14,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 /// The error of a reader that had to release its checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the snapshot was given up, because the writes during it have left the member short of disk space")]
-#[non_exhaustive]
 pub struct GivenUp;
 
 impl From<GivenUp> for io::Error {

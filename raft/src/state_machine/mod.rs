@@ -63,7 +63,6 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// A change that apply made to the leases, for the server's lease expiry task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaseChange {
     /// A lease was granted. Its TTL starts now.
     Granted {

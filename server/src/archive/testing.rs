@@ -57,7 +57,6 @@ pub async fn archive_with_file(
 
 /// One range that `kelson archive list` shows.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Offer {
     /// What `--timeline` selects it by.
     pub id: String,

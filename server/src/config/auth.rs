@@ -18,7 +18,6 @@ const BCRYPT_COST_DEFAULT: u32 = 10;
 /// How this member identifies clients. Whether it does is replicated state, which `kelson auth enable`
 /// changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AuthSettings {
     /// `--auth-token`.
     pub token: TokenKind,
@@ -34,7 +33,6 @@ pub struct AuthSettings {
 
 /// The kind of token that Authenticate issues.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TokenKind {
     /// No token is issued or accepted, so only client certificates identify users.
     None,

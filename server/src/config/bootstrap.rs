@@ -12,7 +12,6 @@ use super::{ClusterSettings, ids};
 
 /// A cluster to be bootstrapped, as one of its members sees it. All members compute the same ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Bootstrap {
     /// This member.
     pub member_id: u64,

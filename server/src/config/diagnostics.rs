@@ -4,7 +4,6 @@ use tracing::{info, warn};
 
 /// One remark about the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Note {
     /// A variable was used.
     VariableUsed {

@@ -2,7 +2,6 @@
 
 /// How far etcd has brought a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Stage {
     /// Off unless asked for.
     Alpha,
@@ -12,7 +11,6 @@ pub enum Stage {
 
 /// One gate.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Gate {
     /// As `--feature-gates` spells it.
     pub name: &'static str,

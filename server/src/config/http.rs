@@ -5,7 +5,6 @@ use super::flags::merge::Values;
 
 /// What the client listeners serve besides gRPC, and to whom.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HttpSettings {
     /// `--enable-grpc-gateway`.
     pub gateway: bool,

@@ -13,7 +13,6 @@ const MAX_SIZE_MIB_DEFAULT: u64 = 100;
 
 /// When a log file is rotated, and which old files are kept: `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogRotation {
     /// `maxsize`: the size at which a file is rotated, in bytes.
     pub file_bytes_max: u64,

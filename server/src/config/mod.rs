@@ -54,7 +54,6 @@ pub use self::{bootstrap as founding, diagnostics as note, ids as identity, tls 
 /// The validated settings that release 0.2.0 has. It cannot gain fields; [`Settings`] holds it and all
 /// others.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// `--name`.
     pub name: String,
@@ -137,7 +136,6 @@ impl Config {
 
 /// Settings that should be the same on every member.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClusterSettings {
     /// `--initial-cluster` as given, or this member alone. Read only when there is no data yet: see
     /// [`bootstrap`].
@@ -162,7 +160,6 @@ pub struct ClusterSettings {
 
 /// How a member enters its cluster, and which membership changes it allows its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MembershipSettings {
     /// `--strict-reconfig-check`.
     pub strict_reconfig_check: bool,
@@ -176,7 +173,6 @@ pub struct MembershipSettings {
 
 /// Where this member listens.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Listen {
     /// `--listen-peer-urls`.
     pub peer: Vec<Url>,
@@ -202,7 +198,6 @@ impl Listen {
 
 /// The settings of scheduled backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AutoBackup {
     /// `--auto-backup-dir`.
     pub directory: PathBuf,
@@ -215,7 +210,6 @@ pub struct AutoBackup {
 
 /// What history is kept when nobody compacts by hand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AutoCompaction {
     /// That of this time. Longer: more history for watchers that come back, more space.
     Periodic(Duration),
@@ -225,7 +219,6 @@ pub enum AutoCompaction {
 
 /// Bounds on what clients may ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Limits {
     /// `--max-txn-ops`.
     pub max_txn_ops: usize,
@@ -237,7 +230,6 @@ pub struct Limits {
 
 /// HTTP/2 pings to clients that say nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Keepalive {
     /// `--grpc-keepalive-interval`; none: no pings.
     pub interval: Option<Duration>,
@@ -247,7 +239,6 @@ pub struct Keepalive {
 
 /// Where and how to log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogSettings {
     /// `--log-level`.
     pub level: LogLevel,
@@ -269,7 +260,6 @@ impl Default for LogSettings {
 
 /// The least important line that is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogLevel {
     /// Everything.
     Debug,
@@ -285,7 +275,6 @@ pub enum LogLevel {
 
 /// The shape of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogFormat {
     /// One JSON object.
     Json,
@@ -295,7 +284,6 @@ pub enum LogFormat {
 
 /// Where lines go.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogOutput {
     /// Standard error.
     Stderr,
@@ -307,7 +295,6 @@ pub enum LogOutput {
 
 /// A configuration, and what reading it had to say.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Loaded {
     /// The settings.
     pub config: Config,
@@ -317,7 +304,6 @@ pub struct Loaded {
 
 /// Why no server is to be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Ending {
     /// Print the version, exit 0.
     Version,

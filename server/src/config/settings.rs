@@ -27,7 +27,6 @@ const TOKEN_BYTES_MAX: usize = 256;
 ///
 /// A new field in [`Config`] would break the struct literals of its users, so new settings go here.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Settings {
     /// The settings that release 0.2.0 has.
     pub config: Config,

@@ -9,7 +9,6 @@ use super::urls::Url;
 
 /// A certificate and its key, both in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyPairFiles {
     /// The certificate, followed by the intermediate ones.
     pub certificate: PathBuf,
@@ -19,7 +18,6 @@ pub struct KeyPairFiles {
 
 /// TLS towards clients, or towards the other members.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TlsSettings {
     /// `--cert-file` and `--key-file`.
     pub key_pair: Option<KeyPairFiles>,
@@ -49,7 +47,6 @@ impl TlsSettings {
 
 /// A version of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TlsVersion {
     /// 1.2
     Tls12,
@@ -79,7 +76,6 @@ impl TlsVersion {
 
 /// What is spoken by all TLS of this member.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PolicySettings {
     /// `--tls-min-version`.
     pub min: TlsVersion,
@@ -91,7 +87,6 @@ pub struct PolicySettings {
 
 /// Everything about TLS.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Security {
     /// Towards clients.
     pub client: TlsSettings,

@@ -8,7 +8,6 @@ use crate::base::socket::{self, Address};
 
 /// How a listener speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Scheme {
     /// TCP in the clear.
     Http,

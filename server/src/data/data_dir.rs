@@ -53,7 +53,6 @@ const PRIVATE_MODE: u32 = 0o700;
 
 /// Who a member is, for life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Identity {
     /// The member.
     pub member_id: u64,
@@ -63,7 +62,6 @@ pub struct Identity {
 
 /// What the identity file says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Recorded {
     /// The ids.
     pub identity: Identity,

@@ -47,7 +47,6 @@ pub fn minimum_ttl(election_timeout: Duration) -> i64 {
 
 /// The result of a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeepAliveAnswer {
     /// The granted TTL in seconds, from now on, or 0 if the lease does not exist.
     pub ttl: i64,
@@ -55,7 +54,6 @@ pub struct KeepAliveAnswer {
 
 /// The result of a time-to-live request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TimeToLiveAnswer {
     /// The remaining whole seconds, or -1 if the lease does not exist.
     pub ttl_left: i64,
@@ -67,7 +65,6 @@ pub struct TimeToLiveAnswer {
 
 /// Why a lease request failed. Each variant names the gRPC code and the etcd text that the client receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaseError {
     /// No leader until the deadline (Unavailable, "no leader").
     #[error("no leader")]
@@ -89,7 +86,6 @@ pub enum LeaseError {
 
 /// This member's lease counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseCounts {
     /// Leases granted, through any member.
     pub granted: u64,

@@ -20,7 +20,6 @@ pub(crate) const NO_CONNECTION: &str = "there is no connection available";
 /// A gRPC status code (<https://grpc.github.io/grpc/core/md_doc_statuscodes.html>); the number is the wire's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Code {
     /// The caller went away.
     Canceled = 1,
@@ -63,7 +62,6 @@ macro_rules! client_errors {
     ($($(#[$doc:meta])* $name:ident, $code:ident, $text:literal;)*) => {
         /// What a client is told when a call fails.
         #[derive(Clone, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum ClientError {
             $($(#[$doc])* $name,)*
             /// An error outside of etcd's table, e.g. from the gRPC layer itself.

@@ -100,7 +100,6 @@ const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// The settings of a watch hub.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WatchOptions {
     /// Interval between progress notifications; etcd's default is [`PROGRESS_INTERVAL_DEFAULT`].
     pub progress_interval: Duration,
@@ -130,7 +129,6 @@ pub struct WatchHub {
 
 /// The watch hub's metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WatchCounts {
     /// Open streams.
     pub streams: u64,

@@ -61,7 +61,6 @@ pub(crate) enum Request {
 
 /// Why a watch request was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum WatchRequestError {
     /// The stream has too many pending requests; the caller must read responses first.
     #[error("too many pending watch requests on the stream")]

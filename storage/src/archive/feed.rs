@@ -26,7 +26,6 @@ const BOUNDARIES_MAX: usize = 20_000;
 
 /// The records between two boundaries.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Segment {
     /// The entries that it covers.
     pub span: Span,

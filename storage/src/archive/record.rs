@@ -12,7 +12,6 @@ use crate::key_value::KeyValue;
 
 /// The kind of a [`Record`]. A reader refuses a segment with one that it does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-#[non_exhaustive]
 pub enum Cause {
     /// Begins each segment, and changes nothing.
     Header = 1,
@@ -37,7 +36,6 @@ pub enum Cause {
 /// The result of one command. It has no `Debug` output of its fields, which include password hashes.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
-#[non_exhaustive]
 pub struct Record {
     /// The number of a [`Cause`].
     #[prost(enumeration = "Cause", tag = "1")]

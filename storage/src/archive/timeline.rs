@@ -15,7 +15,6 @@ const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 /// The state between two log entries at which one segment ends and the next begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Boundary {
     /// The index of the last applied entry.
     pub index: u64,
@@ -47,7 +46,6 @@ impl Boundary {
 
 /// The part of a timeline that one segment holds: the entries after `from`, up to and including `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Span {
     /// The id of the timeline.
     pub timeline: u64,
@@ -67,7 +65,6 @@ impl Span {
 
 /// One archived history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Timeline {
     /// A random number that is not 0.
     pub id: u64,

@@ -41,7 +41,6 @@ const FIRST_REVISION: u64 = 1;
 
 /// A user.
 #[derive(Clone, Debug, Eq)]
-#[non_exhaustive]
 pub struct User {
     /// The bcrypt hash; `None` for a user without a password, who is identified by a client certificate.
     pub hash: Option<Secret>,

@@ -31,7 +31,6 @@ impl fmt::Debug for Secret {
 
 /// A caller whose credentials have been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Actor {
     /// The user name. No such user need exist.
     pub name: Arc<str>,
@@ -52,7 +51,6 @@ impl Actor {
 
 /// What a permission allows. The numbers are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Access {
     /// Reading.
     Read = 0,
@@ -73,7 +71,6 @@ impl Access {
 
 /// A permission on a key or a range of keys.
 #[derive(Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Permission {
     /// What it allows.
     pub access: Access,
@@ -99,7 +96,6 @@ impl Permission {
 
 /// A change to the users, the roles or the switch. Passwords have been hashed by the proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AuthChange {
     /// Start to require credentials.
     Enable {

@@ -15,7 +15,6 @@ use crate::feature_level::FeatureLevel;
 
 /// A replicated change, or a read that must be ordered with changes (a transaction).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Command {
     /// Write one key.
     Put(Put),
@@ -112,7 +111,6 @@ pub enum Command {
 /// A change to the archive's [`Timeline`](crate::archive::Timeline). One that finds another state than it
 /// names has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TimelineChange {
     /// Begins a timeline after this entry.
     Begin {
@@ -136,7 +134,6 @@ pub enum TimelineChange {
 
 /// A change to the checkpoint of a lease: the remaining TTL from which a new leader continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LeaseCheckpoint {
     /// Removes the checkpoint, so that a new leader starts at the granted TTL.
     Clear,
@@ -148,7 +145,6 @@ pub enum LeaseCheckpoint {
 
 /// A coarse class of [`Command`], which cannot gain variants. [`Operation`] tells all commands apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CommandKind {
     /// [`Command::Put`].
     Put,
@@ -242,7 +238,6 @@ impl Command {
 
 /// Which command of which process this is: a second copy is dropped at apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CommandId {
     /// The member whose client sent it.
     pub origin: u64,
@@ -264,7 +259,6 @@ impl CommandId {
 
 /// A command on its way through the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Proposal {
     /// Identity, for deduplication and for finding the waiter.
     pub id: CommandId,
@@ -276,7 +270,6 @@ pub struct Proposal {
 
 /// Write one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Put {
     /// Not empty.
     pub key: Bytes,
@@ -294,7 +287,6 @@ pub struct Put {
 
 /// Delete every key of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct DeleteRange {
     /// Start of the range; not empty.
     pub key: Bytes,
@@ -306,7 +298,6 @@ pub struct DeleteRange {
 
 /// A read of a range of keys at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Range {
     /// Start of the range; not empty.
     pub key: Bytes,
@@ -336,7 +327,6 @@ pub struct Range {
 
 /// etcd's `SortOrder`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SortOrder {
     /// Ascending by the target. As in etcd, a limit is applied in key order first, before the sort.
     #[default]
@@ -349,7 +339,6 @@ pub enum SortOrder {
 
 /// etcd's `SortTarget`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SortTarget {
     /// By key.
     #[default]
@@ -366,7 +355,6 @@ pub enum SortTarget {
 
 /// Compare, then one of two branches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Txn {
     /// All must hold for `success` to run; an empty list holds.
     pub compares: Vec<Compare>,
@@ -378,7 +366,6 @@ pub struct Txn {
 
 /// One operation of a branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TxnOp {
     /// Read.
     Range(Range),
@@ -392,7 +379,6 @@ pub enum TxnOp {
 
 /// One condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Compare {
     /// Start of the range; not empty.
     pub key: Bytes,
@@ -406,7 +392,6 @@ pub struct Compare {
 
 /// `stored RESULT operand`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CompareResult {
     /// stored == operand
     Equal,
@@ -422,7 +407,6 @@ pub enum CompareResult {
 
 /// The stored field that is compared, and with what.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CompareOperand {
     /// Number of writes since creation.
     Version(i64),
@@ -440,7 +424,6 @@ pub enum CompareOperand {
 
 /// etcd's `AlarmAction`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AlarmAction {
     /// List.
     Get,
@@ -452,7 +435,6 @@ pub enum AlarmAction {
 
 /// etcd's `AlarmType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AlarmKind {
     /// No alarm; in a list request: all of them.
     None,

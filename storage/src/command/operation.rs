@@ -10,7 +10,6 @@ macro_rules! operations {
         ///
         /// Code that must tell commands apart uses this, because [`super::CommandKind`] cannot gain variants.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Operation {
             $(#[doc = concat!("The operation labelled `", stringify!($name), "`.")] $name,)*
         }

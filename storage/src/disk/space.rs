@@ -7,7 +7,6 @@ use crate::limits::WAL_SEGMENT_BYTES;
 
 /// The size and the free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskSpace {
     /// Bytes that this process can still write. They include the blocks that ext4 reserves for root, if the
     /// process may use those.

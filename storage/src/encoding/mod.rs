@@ -10,7 +10,6 @@ pub(crate) use self::keys::{Key, Purpose, TAG_BYTES};
 
 /// How new data is stored. The default compresses and does not encrypt.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Encoding {
     /// Whether rows and commands are compressed where the feature level allows it.
     pub compresses: bool,

@@ -33,7 +33,6 @@ const READ_BYTES: usize = 256 * 1024;
 
 /// The small buckets of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Header {
     /// The index of the last applied log entry.
     pub consistent_index: u64,
@@ -371,7 +370,6 @@ fn read_meta(header: &mut Header, key: &[u8], value: &[u8]) -> Option<()> {
 
 /// One put or delete.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Change {
     /// The revision of the change.
     pub revision: Revision,

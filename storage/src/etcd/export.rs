@@ -25,7 +25,6 @@ const REPORT_BYTES: u64 = 512 * 1024;
 
 /// Why an export ended early.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ExportError {
     /// The member's own database cannot be read, so the member must stop.
     #[error(transparent)]

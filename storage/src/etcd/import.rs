@@ -20,7 +20,6 @@ pub const ROLLED_BACK_LEASE_TTL_SECONDS: i64 = 60;
 
 /// The result of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Imported {
     /// The main revision of the new database.
     pub revision: u64,

@@ -10,7 +10,6 @@ use crate::revision::LogPosition;
 
 /// The replicated state of a snapshot's cluster that a restore discards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Origin {
     /// The last log entry that the snapshot includes.
     pub position: LogPosition,

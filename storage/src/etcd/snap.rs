@@ -15,7 +15,6 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// The content of a `.snap` file.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Snap {
     /// The index of the last entry that it covers.
     pub index: u64,

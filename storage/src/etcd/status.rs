@@ -8,7 +8,6 @@ use crate::sys::crc32c::Crc32c;
 
 /// The summary of a snapshot. Source: etcd's `snapshot.Status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Status {
     /// CRC-32C over each bucket's name, keys and values. It is not the hash of HashKV.
     pub hash: u32,

@@ -239,7 +239,6 @@ mod armed {
 
     /// Why a point was not armed.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-    #[expect(clippy::exhaustive_enums, reason = "released")]
     pub enum Refused {
         /// The list has no such point.
         #[error("failpoint: failpoint does not exist")]

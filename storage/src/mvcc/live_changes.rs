@@ -41,7 +41,6 @@ pub struct LiveChanges {
 
 /// The creation or deletion of a key.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Change {
     /// The main revision of its record.
     pub main: u64,

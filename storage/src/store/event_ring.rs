@@ -36,7 +36,6 @@ impl Inner {
 
 /// The result of [`EventRing::read_from`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RingRead {
     /// All batches from the requested revision on; empty if there are none yet.
     Batches(Vec<Arc<EventBatch>>),

@@ -118,7 +118,6 @@ pub const COMMANDS_PER_LOCK: usize = 32;
 
 /// Options for [`Store::open`].
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct StoreOptions {
     /// Path of the database file.
     pub database: PathBuf,
@@ -154,7 +153,6 @@ impl ApplySink for () {
 
 /// Operation counts since the process started. Source: etcd's `etcd_mvcc_*_total` metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Operations {
     /// Keys written.
     pub puts: u64,
@@ -174,7 +172,6 @@ impl Operations {
 
 /// The result of etcd's HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct HashKv {
     /// CRC-32C of the key history up to `hash_revision`, computed as etcd does.
     pub hash: u32,
@@ -188,7 +185,6 @@ pub struct HashKv {
 
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ReadError {
     /// A deterministic rejection, to be returned to the client.
     #[error(transparent)]
@@ -200,7 +196,6 @@ pub enum ReadError {
 
 /// A batch of past events, for an unsynced watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct HistoryBatch {
     /// The events of complete revisions, in order.
     pub batches: Vec<EventBatch>,

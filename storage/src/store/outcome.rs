@@ -11,7 +11,6 @@ use crate::revision::Revision;
 /// What one command did. It is the same on every replica, except for the records that
 /// [`ResponseReads`](crate::store::ResponseReads) skips or defers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Outcome {
     /// The store's main revision after the command, for the response header.
     pub revision: u64,
@@ -23,7 +22,6 @@ pub struct Outcome {
 
 /// The result of a command that was not rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Applied {
     /// A key was written.
     Put {
@@ -56,7 +54,6 @@ pub enum Applied {
 
 /// The result of a range deletion.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Deleted {
     /// The number of keys deleted.
     pub deleted: u64,
@@ -66,7 +63,6 @@ pub struct Deleted {
 
 /// The result of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TxnApplied {
     /// Whether the success branch ran.
     pub succeeded: bool,
@@ -76,7 +72,6 @@ pub struct TxnApplied {
 
 /// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TxnOpApplied {
     /// A read.
     Range {
@@ -108,7 +103,6 @@ pub enum TxnOpApplied {
 
 /// All changes of one main revision, in order. A watcher receives them atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct EventBatch {
     /// The main revision.
     pub revision: u64,
@@ -118,7 +112,6 @@ pub struct EventBatch {
 
 /// One put or delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Event {
     /// Put or delete.
     pub kind: EventKind,
@@ -134,7 +127,6 @@ pub struct Event {
 
 /// The kind of change that an [`Event`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EventKind {
     /// A key was written.
     Put,

@@ -27,7 +27,6 @@ pub(super) struct Pins {
 
 /// A compaction that waits for long reads before it deletes its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WaitingCompaction {
     /// The compaction's revision. The reads are at older revisions.
     pub revision: u64,

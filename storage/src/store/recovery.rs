@@ -35,7 +35,6 @@ pub(super) const FIRST_REVISION: u64 = 1;
 
 /// How the state was loaded at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Opening {
     /// Whether the index came from the index file.
     pub from_index_file: bool,
@@ -53,7 +52,6 @@ const ITEMS_PER_REPORT: u64 = if cfg!(test) { 2 } else { 256 };
 /// How far [`Store::open_observed`](super::Store::open_observed) has come.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Progress {
     /// What the store is doing, as a phrase for the log.
     pub stage: &'static str,

@@ -7,7 +7,6 @@ use crate::revision::LogPosition;
 
 /// The Raft state that the imported data starts with.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Import {
     /// The log position of the imported state. The log must continue after it.
     pub position: LogPosition,
@@ -23,7 +22,6 @@ pub struct Import {
 
 /// Raises the revision and compacts there, so that every client must list again.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Rewrite {
     /// What is added to the snapshot's revision; at least 1.
     pub bump: u64,

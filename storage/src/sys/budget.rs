@@ -18,7 +18,6 @@ const STEPS_MAX: u32 = 16 * 1024;
 
 /// Why a read has to be repeated on another thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Exceeded {
     /// It may have to wait for the disk.
     Disk,

@@ -89,7 +89,6 @@ type NewRow = (Revision, Arc<Row>);
 
 /// The changes of one atomic write.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WriteBatch {
     /// New rows, in ascending order.
     pub rows: Vec<(Revision, Arc<Row>)>,
@@ -105,7 +104,6 @@ pub struct WriteBatch {
 
 /// The size of the database, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct DatabaseSize {
     /// The larger of `in_use` and the space that the file takes (etcd's `dbSize`); never 0.
     pub allocated: u64,
@@ -116,7 +114,6 @@ pub struct DatabaseSize {
 
 /// Counts of what the tables hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Contents {
     /// Rows of `rev`.
     pub rows: u64,
@@ -128,7 +125,6 @@ pub struct Contents {
 
 /// How the database is stored, as of its newest write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EncodingState {
     /// Bytes that the file takes on the disk.
     pub disk_bytes: u64,
@@ -145,7 +141,6 @@ pub struct EncodingState {
 
 /// What the database file's space is used for, as of its newest durable write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FileUsage {
     /// Differs between all database files that are open at the same time.
     pub file_id: usize,

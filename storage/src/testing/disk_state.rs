@@ -12,7 +12,6 @@ use super::faulty_file::FileState;
 
 /// A call that changes the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DiskOperation {
     /// A file that was not there was opened with `create`.
     Create,
@@ -34,7 +33,6 @@ pub enum DiskOperation {
 
 /// How a call fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DiskError {
     /// EIO.
     Broken,
@@ -53,7 +51,6 @@ impl DiskError {
 
 /// Of which moments the disk keeps a copy, to crash at later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Recording {
     /// None.
     #[default]

@@ -13,7 +13,6 @@ use crate::error::Fault;
 
 /// A segment of an open log that was deleted, moved or replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MissingSegment {
     /// Where its file should be.
     pub path: PathBuf,

@@ -74,7 +74,6 @@ const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
 /// The location, owner and segment size of a log.
 #[derive(Clone, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WalOptions {
     /// Directory of the log; nothing else is kept there.
     pub directory: PathBuf,
@@ -89,7 +88,6 @@ pub struct WalOptions {
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WalEntry {
     /// The entry's term and index.
     pub position: LogPosition,
@@ -99,7 +97,6 @@ pub struct WalEntry {
 
 /// The state that recovery found when the log was opened.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Recovered {
     /// The last vote saved.
     pub vote: Option<Bytes>,
@@ -125,7 +122,6 @@ struct Closed {
 
 /// A completed phase of [`Wal::flush_in_steps`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FlushStep {
     /// The buffered records are written, and the segments that they filled are durable.
     Written,

@@ -27,7 +27,6 @@ const RESYNCS_MAX: usize = 16;
 
 /// What a log adds to a database. The log is locked while this value exists.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Salvaged {
     /// Reads the entries after the database's position, if there are any.
     pub reader: WalReader,

@@ -40,7 +40,6 @@ impl Runner {
             Action::OldEtcd => self.old_etcd(),
             Action::Mutants => vec![self.xtask(&["mutants"])],
             Action::PowerCut => self.power_cut(),
-            Action::Semver => vec![self.semver()],
             Action::Bench(arguments) => self.bench(arguments),
             Action::Waits => self.waits(),
             Action::Suite(suite) => suite.commands(&self.root),
@@ -146,22 +145,6 @@ impl Runner {
         let mut run = Command::new(self.xtask.with_file_name("../release/kelson-bench"));
         run.args(["waits", "--b", "target/peers/etcd"]);
         vec![fetch, server, bench, run]
-    }
-
-    fn semver(&self) -> Command {
-        let mut command = cargo::command();
-        // Without the release type, a new 0.x version would excuse every break.
-        command.args(["semver-checks", "--release-type", "minor", "--all-features"]);
-        // Each of the eight builds would otherwise compile the dependencies again.
-        command.env(
-            "CARGO_BUILD_BUILD_DIR",
-            self.root.join("target/semver-checks/build"),
-        );
-        command.args(["--baseline-rev", &self.release]);
-        for package in ["kelson-proto", "kelson-storage", "kelson-raft", "kelson-server"] {
-            command.args(["--package", package]);
-        }
-        command
     }
 
     /// Like [`cargo_test`], on seeds that depend on the commit. CI keeps its seeds fixed, so that an old

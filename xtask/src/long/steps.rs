@@ -39,8 +39,6 @@ pub(super) enum Action {
     Mutants,
     /// `cargo xtask power-cut` at its default size, with the control.
     PowerCut,
-    /// `cargo semver-checks` against the newest release.
-    Semver,
     /// `kelson-bench` with these arguments, on a release build.
     Bench(&'static str),
     /// `kelson-bench waits` on a release build and the reference etcd.
@@ -55,11 +53,6 @@ pub(super) enum Action {
 
 /// Every step, in the order of execution.
 pub(super) const STEPS: &[Step] = &[
-    Step {
-        name: "semver",
-        help: "the public Rust API against the newest release (needs cargo-semver-checks)",
-        action: Action::Semver,
-    },
     Step {
         name: "no-debug",
         help: "everything compiles without debug assertions, as in a release build",

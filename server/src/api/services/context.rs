@@ -61,7 +61,6 @@ const LONG_READ_COST_BYTES: u64 = 256 * 1024;
 
 /// Limits on client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Limits {
     /// Largest encoded command in bytes (`--max-request-bytes`).
     pub max_request_bytes: usize,

@@ -8,7 +8,6 @@ use kelson_storage::command::{Command, Operation};
 /// A coarse class of request, under etcd's name (`getRequestType`). It cannot gain variants, so commands are
 /// measured by their [`Operation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RequestKind {
     /// A read of a range.
     Range,

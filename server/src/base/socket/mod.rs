@@ -25,7 +25,6 @@ pub(crate) use self::reverse::has_name;
 
 /// A connection's socket.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Socket {
     /// TCP.
     Tcp(TcpStream),

@@ -104,7 +104,6 @@ pub(super) const REPEATED: &str = "a later key of the file overrides it";
 
 /// One setting of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Setting {
     /// As it stands in the file; a section and a key have a dot between them.
     pub key: String,

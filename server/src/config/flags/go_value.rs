@@ -5,7 +5,6 @@ use std::fmt;
 
 /// Nanoseconds, signed, as Go's `time.Duration`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct GoDuration(pub i64);
 
 impl GoDuration {

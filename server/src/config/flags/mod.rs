@@ -45,7 +45,6 @@ const TEXT_LISTS: [&str; 11] = [
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Kind {
     /// Go's `flag.Bool`.
     Bool,
@@ -73,7 +72,6 @@ pub enum Kind {
 
 /// What happens when a flag has a value other than its default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Support {
     /// The flag takes effect.
     Served,
@@ -89,7 +87,6 @@ pub use self::Support as Standing;
 
 /// One flag.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Flag {
     /// Without dashes.
     pub name: &'static str,
@@ -165,7 +162,6 @@ impl Flag {
 
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Value {
     /// Of [`Kind::Bool`].
     Bool(bool),

@@ -4,7 +4,6 @@ use super::suggest;
 
 /// One flag as it was given.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Given {
     /// Its name, without dashes.
     pub name: String,
@@ -14,7 +13,6 @@ pub struct Given {
 
 /// A command line taken apart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CommandLine {
     /// Flags in the order given, repetitions included.
     pub flags: Vec<Given>,
@@ -24,7 +22,6 @@ pub struct CommandLine {
 
 /// What the grammar must know about a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Arity {
     /// May stand alone; a value must be attached with `=`.
     Boolean,
@@ -34,7 +31,6 @@ pub enum Arity {
 
 /// Why a command line cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum GrammarError {
     /// `-h` or `--help`: usage was asked for.
     #[error("help requested")]

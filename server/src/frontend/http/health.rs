@@ -58,7 +58,6 @@ async fn unhealthy(member: &dyn Member, query: &Query, serializable: bool) -> Op
 
 /// One thing that a probe looks at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Check {
     /// No CORRUPT alarm.
     DataCorruption,
@@ -110,7 +109,6 @@ pub(super) const PROBES: [(&str, &[Check]); 2] = [
 
 /// A probe, or one check of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Probe {
     /// `livez` or `readyz`.
     pub name: &'static str,

@@ -38,7 +38,6 @@ pub trait Member: Send + Sync + 'static {
 }
 
 /// A member that has not come so far that it could be asked.
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Starting;
 
 const STARTING: &str = "etcdserver: server is starting";
@@ -66,7 +65,6 @@ impl Member for Starting {
 }
 
 /// A running member.
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Running {
     /// The Raft participant.
     pub node: Node,

@@ -47,7 +47,6 @@ pub type Reply = Response<Full<Bytes>>;
 
 /// The set of endpoints that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Surface {
     /// Client listeners: all.
     Client,

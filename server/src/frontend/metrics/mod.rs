@@ -44,7 +44,6 @@ use crate::security::tls::{Endpoint, Rejections};
 use crate::watch::WatchHub;
 
 /// What the configuration contributes.
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Facts {
     /// The effective quota, in bytes; 0: none.
     pub quota_backend_bytes: u64,

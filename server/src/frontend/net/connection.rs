@@ -81,7 +81,6 @@ const PING_TIMEOUT_NEVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// The two steps of stopping.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Stop {
     /// Finish what is under way.
     pub drain: CancellationToken,
@@ -91,7 +90,6 @@ pub struct Stop {
 
 /// HTTP/2 settings that flags decide.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Http2Settings {
     /// Streams of one connection.
     pub max_concurrent_streams: u32,
@@ -126,7 +124,6 @@ where
 
 /// What a listener serves.
 #[derive(Clone)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Site<G> {
     /// gRPC; none on listeners that have none.
     pub grpc: Option<G>,
@@ -487,7 +484,6 @@ fn stopped<B>() -> Response<SiteBody<B>> {
 }
 
 /// A reply's body.
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SiteBody<B> {
     /// Of an HTTP endpoint.
     Plain(Full<Bytes>),

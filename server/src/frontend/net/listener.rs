@@ -26,7 +26,6 @@ pub struct Listener {
 }
 
 /// TLS as one kind of listener speaks it.
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TlsSite {
     /// Makes the handshakes.
     pub acceptor: Acceptor,

@@ -14,7 +14,6 @@ use crate::security::tls::clients::ClientCertificate;
 
 /// A connection, ready for HTTP.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Stream {
     /// In the clear.
     Clear(Socket),

@@ -85,7 +85,6 @@ const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The cause of an unrequested stop.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ServerError {
     /// Startup failed. The text gives the cause and the remedy.
     #[error("{0}")]

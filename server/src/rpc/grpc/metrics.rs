@@ -16,7 +16,6 @@ use crate::rpc::errors::Code;
 
 /// How the two sides of a method speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Shape {
     /// One request, one reply.
     Unary,
@@ -39,7 +38,6 @@ impl Shape {
 
 /// One method that is registered, whether it is offered or not.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Method {
     /// With its package.
     pub service: &'static str,
@@ -152,7 +150,6 @@ const CLIENT_VERSIONS_MAX: usize = 64;
 
 /// Counters of one method.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MethodMeters {
     /// Calls that began.
     pub started: Counter,

@@ -91,7 +91,6 @@ struct Trusting<T> {
 
 /// A handshake that did not succeed.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Rejected {
     /// The name the client wanted to reach; empty if it did not say.
     pub server_name: String,

@@ -9,7 +9,6 @@ use super::wording::refused_name;
 
 /// Who listens there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Endpoint {
     /// For clients.
     Client,

@@ -27,7 +27,6 @@ use crate::revision::{LogPosition, Revision};
 
 /// Why a merge failed. The [`Merge`] must not be used after an error.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MergeError {
     /// The snapshot cannot be read.
     #[error(transparent)]

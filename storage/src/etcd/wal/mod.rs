@@ -61,7 +61,6 @@ pub fn is_segment(name: &str) -> bool {
 
 /// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Payload {
     /// An encoded `InternalRaftRequest`; empty for the first entry of a term.
     Request(Bytes),
@@ -75,7 +74,6 @@ pub enum Payload {
 
 /// What a WAL says about its member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Summary {
     /// The member's id.
     pub member_id: u64,

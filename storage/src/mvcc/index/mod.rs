@@ -35,7 +35,6 @@ pub use location::Location;
 
 /// A key's entry in the index: the metadata of its newest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyMeta {
     /// The main revision at which the key was created. A key that is deleted and put again counts as newly
     /// created.

@@ -21,7 +21,6 @@ const STEPS: u64 = 128;
 
 /// The keys of one prefix, or one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Usage {
     /// The prefix or the key.
     pub name: Vec<u8>,

@@ -20,7 +20,6 @@ use crate::key_value::varint_len;
 
 /// The size of a range's result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RangeSize {
     /// Keys in the range at the read revision, before limit and filters.
     pub count: u64,

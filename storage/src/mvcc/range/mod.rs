@@ -47,7 +47,6 @@ const CHANGES_PER_KEY: usize = 8;
 
 /// The result of a range read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeResult {
     /// Encoded `mvccpb.KeyValue`s: the stored bytes themselves unless `keys_only`.
     pub kvs: Vec<Bytes>,
@@ -59,7 +58,6 @@ pub struct RangeResult {
 
 /// The keys that a request's `key` and `range_end` select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Span<'a> {
     /// One key.
     Key(&'a [u8]),
@@ -145,7 +143,6 @@ fn budgeted(
 
 /// The part of a key's index entry from which its older records are traced.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Newest {
     /// The revision of the key's newest record.
     pub modified: Revision,
@@ -187,7 +184,6 @@ pub trait Records {
 }
 
 /// The state as of one revision.
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Reading<'a, R> {
     /// The index.
     pub root: &'a IndexRoot,
@@ -200,7 +196,6 @@ pub struct Reading<'a, R> {
 /// The result of a range read, and the records that it could not find. A compaction can delete records during
 /// the read, so the caller must use [`RangeRead::damaged`] to tell whether the result is valid.
 #[derive(Debug, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeRead {
     /// The result, without the keys whose records were missing.
     pub result: RangeResult,

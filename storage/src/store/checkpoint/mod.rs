@@ -105,7 +105,6 @@ pub struct Checkpointer {
 
 /// The result of [`Checkpointer::step`]: what became durable, and what work remains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CheckpointStep {
     /// The log position that is durable in the database, if this step was durable.
     pub durable: Option<LogPosition>,
@@ -134,7 +133,6 @@ pub struct CheckpointStep {
 /// A progress report from within [`Checkpointer::step_observed`]. It lets the caller distinguish a long step
 /// from a stalled disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StepEvent {
     /// The step waits until a log entry is applied. The next event ends the wait.
     WaitsForApply,
@@ -144,7 +142,6 @@ pub enum StepEvent {
 
 /// How far the state has advanced past the index file on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IndexFileAge {
     /// An estimate of the rows written since the index file's revision: the number of newer records in the
     /// history, or the number of newer main revisions if that is greater. The second number matters after a

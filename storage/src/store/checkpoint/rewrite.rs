@@ -13,7 +13,6 @@ use crate::tables::{Replaced, Rewrite, RewriteError};
 
 /// The result of [`Checkpointer::rewrite_step`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum RewriteStep {
     /// More steps are needed.
     Continues,

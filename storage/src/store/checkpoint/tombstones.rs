@@ -27,7 +27,6 @@ const ROW_OVERHEAD_BYTES: u64 = 32;
 
 /// How many dead tombstones compactions may keep, so that the index file stays usable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeepTombstones {
     /// None, because no new index file will follow.
     #[default]

@@ -13,7 +13,6 @@ use crate::store::Shared;
 
 /// A digest of the history from the compact revision up to `revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ContentDigest {
     /// The compact revision; 0 before the first compaction.
     pub compacted: u64,

@@ -36,7 +36,6 @@ const LOOKUP_COST_FACTOR: u64 = 2;
 
 /// The past events of one key span.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SpanHistory {
     /// The span's events in revision order. A revision is never split, and one without such events is left
     /// out.

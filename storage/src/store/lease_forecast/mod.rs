@@ -17,7 +17,6 @@ use crate::revision::LogPosition;
 
 /// What a lease is once the log has been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LeaseForecast {
     /// The store has the lease, with this TTL in seconds, and keeps it.
     Exists(i64),

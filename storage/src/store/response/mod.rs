@@ -23,7 +23,6 @@ use crate::sys::budget;
 
 /// How apply reads the records of one command's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ResponseReads {
     /// No client waits on this member. Nothing is read, and the outcome has empty ranges and no previous
     /// pairs.
@@ -39,7 +38,6 @@ pub enum ResponseReads {
 
 /// A response whose records have not all been read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DeferredResponse {
     /// The response, with an empty result in place of each deferred read.
     pub outline: Applied,

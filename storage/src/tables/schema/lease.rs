@@ -16,7 +16,6 @@ pub(crate) type LeaseCheckpoints = BTreeMap<i64, i64>;
 
 /// One lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseRow {
     /// The lease's id; any value but 0.
     pub id: i64,

@@ -35,7 +35,6 @@ const FORMAT_VERSION_OF_LEVEL_2: u32 = 3;
 
 /// Everything but rows and leases that a checkpoint holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Meta {
     /// The last applied log entry.
     pub applied: Option<LogPosition>,

@@ -40,7 +40,6 @@ const IN_PAGE_MAX: usize =
 
 /// One change of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Row {
     /// Whether the change deleted the key.
     pub tombstone: bool,
@@ -53,7 +52,6 @@ pub struct Row {
 
 /// What is known of a row without decompressing its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RowSize {
     /// Whether the change deleted the key.
     pub tombstone: bool,

@@ -27,7 +27,6 @@ use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
 
 /// The response to a range read.
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RangeReply {
     /// The whole response, in memory.
     Whole(pb::RangeResponse),

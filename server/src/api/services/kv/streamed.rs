@@ -39,7 +39,6 @@ const SHARED_IN_FLIGHT: usize = 3;
 pub(super) const SORT_ENTRIES_MIN: usize = 8192;
 
 /// A response that is produced while it is sent.
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LongReply {
     /// The length of the encoded message, in bytes.
     pub length: usize,

@@ -53,7 +53,6 @@ pub fn branch(txn: &Txn, succeeded: bool) -> &[TxnOp] {
 }
 
 /// The state against which a transaction is evaluated.
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Before<'a, R> {
     /// The keys and records before the transaction.
     pub state: Reading<'a, R>,
@@ -63,7 +62,6 @@ pub struct Before<'a, R> {
 
 /// Why a transaction could not be evaluated.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Undecided {
     /// A deterministic rejection.
     Rejected(Rejected),
