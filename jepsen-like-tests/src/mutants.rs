@@ -98,9 +98,9 @@ const LOG_QUEUE: Checker = tests("kelson_raft", "log::");
 /// Checks how linearizable reads are batched and released.
 const READ_QUEUE: Checker = tests("kelson_raft", "forward::reads::");
 /// Compares the watch hub with its reference model, and checks its edge cases.
-const WATCH: Checker = tests("kelson_server", "watch::");
+const WATCH: Checker = tests("kelson_member", "watch::");
 /// Checks leases across simulated elections.
-const LEASE: Checker = tests("kelson_server", "lease::");
+const LEASE: Checker = tests("kelson_member", "lease::");
 /// Sends requests to a real leader whose followers are down.
 const ISOLATED_LEADER: Checker = tests("integration", "a_leader_without_its_followers");
 
@@ -369,7 +369,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "timeout-as-failure",
         "a timeout is reported as a definite failure",
-        tests("kelson_server", "rpc::errors::"),
+        tests("kelson_member", "rpc::errors::"),
         20,
     ),
     by(
@@ -501,19 +501,19 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "compactions-overlap",
         "a compaction near the quota does not wait for the last one",
-        tests("kelson_server", "near_quota::"),
+        tests("kelson_member", "near_quota::"),
         20,
     ),
     by(
         "compact-recent-history",
         "a compaction near the quota discards the last seconds",
-        tests("kelson_server", "near_quota::"),
+        tests("kelson_member", "near_quota::"),
         20,
     ),
     by(
         "quota-refuses-updates",
         "a full prefix refuses updates",
-        tests("kelson_server", "prefix_quota::"),
+        tests("kelson_member", "prefix_quota::"),
         20,
     ),
     by(
@@ -606,7 +606,7 @@ mod tests {
     #[test]
     fn the_list_and_the_sources_agree() {
         let mut planted = BTreeMap::new();
-        for sources in ["storage/src", "raft/src", "server/src"] {
+        for sources in ["storage/src", "raft/src", "server/member/src"] {
             let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
             count(&root.join(sources), &mut planted);
         }

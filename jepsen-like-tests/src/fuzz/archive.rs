@@ -22,7 +22,7 @@ pub(super) fn read(bytes: &[u8]) {
             &mut |_| (),
         )?)
     };
-    kelson_server::archive::testing::read_anything(bytes, empty().expect("temporary files work"));
+    kelson_member::archive::testing::read_anything(bytes, empty().expect("temporary files work"));
 }
 
 fn empty_buckets(mut writer: Writer<impl Write>) -> std::io::Result<kelson_storage::bbolt::Layout> {

@@ -1,6 +1,6 @@
 //! What the server parses itself of a client's bytes: the gateway's JSON, and HTTP/2 frames.
 
-use kelson_server::{gateway, net};
+use kelson_member::frontend::{gateway, net};
 
 use super::Input;
 

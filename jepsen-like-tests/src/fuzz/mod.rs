@@ -114,7 +114,7 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "kubernetes_value",
         promise: "any value is read without a panic, and no content of an object changes its version or marks it for deletion",
-        run: kelson_server::kubernetes_testing::check_value,
+        run: kelson_commands::backup::kubernetes::testing::check_value,
     },
 ];
 

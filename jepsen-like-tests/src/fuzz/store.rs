@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kelson_member::rpc::convert;
+use kelson_member::rpc::errors::ClientError;
 use kelson_proto::etcdserverpb as pb;
-use kelson_server::convert;
-use kelson_server::status::ClientError;
 use kelson_storage::applied::{Applied, Outcome};
 use kelson_storage::codec::encode_batch;
 use kelson_storage::command::{Command, CommandId, Proposal};

@@ -1,6 +1,6 @@
 //! The order of what happens to a watch hub.
 
-use kelson_server::watch::testing;
+use kelson_member::watch::testing;
 
 use super::Input;
 

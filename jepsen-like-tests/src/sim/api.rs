@@ -9,10 +9,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use kelson_member::api::router::{Router, testing};
+use kelson_member::rpc::errors::ClientError;
+use kelson_member::rpc::grpc::encode::ReplyBody;
 use kelson_proto::etcdserverpb as pb;
-use kelson_server::grpc::encode::ReplyBody;
-use kelson_server::router::{Router, testing};
-use kelson_server::status::ClientError;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use prost::DecodeError;

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use kelson_member::base::version::CLUSTER_VERSION;
 use kelson_raft::error::ChangeError;
 use kelson_raft::membership::MemberChange;
 use kelson_raft::node::Node;
-use kelson_server::version::CLUSTER_VERSION;
 use kelson_storage::command::Command;
 use kelson_storage::feature_level::DOWNGRADE_VERSION;
 use kelson_storage::testing::Random;

@@ -6,9 +6,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use kelson_member::rpc::response_budget::RESPONSE_MEMORY_BYTES_DEFAULT;
 use kelson_raft::config::LeaderPriority;
 use kelson_raft::environment::IndexFilePolicy;
-use kelson_server::response_budget::RESPONSE_MEMORY_BYTES_DEFAULT;
 use kelson_storage::testing::Random;
 
 use super::network::LinkQuality;

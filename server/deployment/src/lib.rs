@@ -1,8 +1,16 @@
 //! The commands that set up and change machines and pods: `kelson init`, `certs`, `cluster` and `shrink`, and
 //! `kelson-move`.
+//!
+//! This crate is an internal part of Kelson.
 
-pub(super) mod cluster;
+#![warn(unreachable_pub)]
+#![allow(
+    missing_docs,
+    reason = "an item is public only because another crate of the program uses it"
+)]
+
+pub mod cluster;
 mod drop_ins;
-pub(super) mod host_migration;
-pub(super) mod setup;
-pub(super) mod shrink;
+pub mod host_migration;
+pub mod setup;
+pub mod shrink;

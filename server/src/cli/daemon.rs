@@ -3,16 +3,16 @@
 use std::process::ExitCode;
 
 use super::EXIT_SYNTAX;
-use crate::base::descriptors;
-use crate::base::runtime::Runtime;
-use crate::cli::common::command::Command;
-use crate::cli::common::output::{print, say};
-use crate::config::diagnostics::Note;
-use crate::config::flags::usage;
-use crate::config::{self, Ending, LogSettings, Settings, inline_comments};
-use crate::data::owner::follow_member;
-use crate::logging::{self, FATAL};
-use crate::member::server;
+use kelson_commands::common::command::Command;
+use kelson_commands::common::output::{print, say};
+use kelson_member::base::descriptors;
+use kelson_member::base::runtime::Runtime;
+use kelson_member::config::diagnostics::Note;
+use kelson_member::config::flags::usage;
+use kelson_member::config::{self, Ending, LogSettings, Settings, inline_comments};
+use kelson_member::data::owner::follow_member;
+use kelson_member::logging::{self, FATAL};
+use kelson_member::server;
 
 /// `program` has the commands that `--help` lists.
 pub(super) fn run(arguments: &[String], environment: &[(String, String)], program: &Command) -> ExitCode {

@@ -1,21 +1,13 @@
 //! The `kelson` program: the table of its subcommands, their help, and the one place where they end.
 //!
 //! Each subcommand declares itself as a [`Command`], gets its command line as
-//! [`common::arguments::Arguments`], and returns a [`CommandError`]. A command line that names none starts a
-//! member (`daemon.rs`).
+//! [`kelson_commands::common::arguments::Arguments`], and returns a [`CommandError`]. A command line that
+//! names none starts a member (`daemon.rs`).
 
-pub(crate) mod backup;
-mod client;
-mod common;
 mod daemon;
-mod deployment;
 mod dev;
-mod diagnosis;
-mod migration;
-mod offline;
 #[cfg(test)]
 mod reference;
-pub(crate) mod released;
 #[cfg(test)]
 mod tests;
 
@@ -23,17 +15,18 @@ use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
-use self::backup::{archive, snapshot};
-use self::client::{admin, keys};
-use self::common::arguments::{first_operand, without_password};
-use self::common::command::{Command, Takes};
-use self::common::output::{CommandError, print, say};
-use self::common::{completion, hint};
-use self::deployment::{cluster, host_migration, setup, shrink};
-use self::diagnosis::{doctor, status};
-use self::migration::{check_adoption, leave, shadow};
-use crate::base::key_text::printable;
-use crate::config::flags::{self, usage};
+use kelson_commands::backup::{archive, snapshot};
+use kelson_commands::client::{admin, keys};
+use kelson_commands::common::arguments::{environment, first_operand, text, without_password};
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::output::{CommandError, print, say};
+use kelson_commands::common::{completion, hint};
+use kelson_commands::diagnosis::{doctor, status};
+use kelson_commands::migration::{check_adoption, leave, shadow};
+use kelson_commands::offline;
+use kelson_deployment::{cluster, host_migration, setup, shrink};
+use kelson_member::base::key_text::printable;
+use kelson_member::config::flags::{self, usage};
 
 /// Exit code of a command line that cannot be read. Source: Go's `flag` package.
 const EXIT_SYNTAX: u8 = 2;
@@ -157,21 +150,11 @@ pub fn main() -> ExitCode {
         true => run(words, &environment()),
         false => daemon::run(words, &environment(), &KELSON),
     };
-    crate::logging::flush();
+    kelson_member::logging::flush();
     if !is_command && code == ExitCode::SUCCESS {
-        crate::member::server::systemd::end_by_signal_if_service();
+        kelson_member::server::systemd::end_by_signal_if_service();
     }
     code
-}
-
-fn text(word: std::ffi::OsString) -> String {
-    word.to_string_lossy().into_owned()
-}
-
-fn environment() -> Vec<(String, String)> {
-    std::env::vars_os()
-        .map(|(name, value)| (text(name), text(value)))
-        .collect()
 }
 
 fn names_a_command(words: &[String]) -> bool {
@@ -299,7 +282,7 @@ fn arm_fail_points() -> anyhow::Result<()> {
     use kelson_storage::instrument::failpoint;
     failpoint::arm_from_environment().map_err(anyhow::Error::msg)?;
     if failpoint::any_armed() {
-        crate::logging::die_of_panics();
+        kelson_member::logging::die_of_panics();
     }
     Ok(())
 }

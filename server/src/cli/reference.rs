@@ -2,10 +2,10 @@
 //!
 //! To regenerate it: `KELSON_UPDATE_DOCS=1 cargo test --lib cli::reference`.
 
-use super::common::command::Command;
-use super::common::connection;
-use super::common::flag::Flag;
 use super::{KELSON, find};
+use kelson_commands::common::command::Command;
+use kelson_commands::common::connection;
+use kelson_commands::common::flag::Flag;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md");
 

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Error;
-use crate::config::Settings;
-use crate::member::server::{self, Exit, Host};
+use kelson_member::config::Settings;
+use kelson_member::server::{self, Exit, Host};
 
 /// How long a stopping member waits for its node's threads, and then for its blocking calls.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);

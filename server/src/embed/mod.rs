@@ -31,7 +31,7 @@ use tempfile::TempDir;
 
 use self::member::Member;
 use self::port::Port;
-use crate::config::{self, Ending, Settings};
+use kelson_member::config::{self, Ending, Settings};
 
 /// The largest cluster. Each member takes three threads and two ports.
 pub const MEMBERS_MAX: usize = 9;

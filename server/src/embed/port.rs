@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use socket2::{Domain, Socket, Type};
 
 use super::Error;
-use crate::base::platform::platform;
+use kelson_member::base::platform::platform;
 
 /// A reserved TCP port.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kelson_server::config::Settings;
+use kelson_member::config::Settings;
 use tempfile::TempDir;
 
 use super::binary::{Binary, CRATE_NOTICES};

@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kelson_member::archive::testing;
 use kelson_raft::environment::Observer;
 use kelson_raft::executor::{Executor, Tasks};
 use kelson_raft::node::Node;
-use kelson_server::archive::testing;
 use kelson_storage::error::Fault;
 use kelson_storage::store::StoreReader;
 use kelson_storage::testing::Random;

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::cli::common::output::CommandError;
+use crate::common::output::CommandError;
 
 /// Most symbolic links in a row. Source: Linux's `MAXSYMLINKS`.
 const LINKS_MAX: usize = 40;

@@ -1,7 +1,7 @@
 //! The commands that save, inspect and restore data: `kelson snapshot` and `kelson archive`.
 
-pub(super) mod archive;
+pub mod archive;
 mod destination;
-pub(crate) mod kubernetes;
+pub mod kubernetes;
 mod put_back;
-pub(super) mod snapshot;
+pub mod snapshot;

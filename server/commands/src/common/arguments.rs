@@ -13,17 +13,17 @@ use std::time::Duration;
 use anyhow::anyhow;
 use kelson_storage::encoding::Keyring;
 
-use crate::base::encryption::{KEY_FLAGS, KeySource};
-use crate::base::envelope::Identities;
-use crate::base::key_text::unescape;
-use crate::base::list::with_commas;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::{CommandError, say};
-use crate::config::flags::parse::{self, Arity, GrammarError};
-use crate::config::flags::quantity;
+use crate::common::flag::Flag;
+use crate::common::output::{CommandError, say};
+use kelson_member::base::encryption::{KEY_FLAGS, KeySource};
+use kelson_member::base::envelope::Identities;
+use kelson_member::base::key_text::unescape;
+use kelson_member::base::list::with_commas;
+use kelson_member::config::flags::parse::{self, Arity, GrammarError};
+use kelson_member::config::flags::quantity;
 
 /// A parsed command line. It has no `Debug`, because it can hold a password.
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// The words that are not flags.
     pub operands: Vec<String>,
     /// Whether the line has `--`, after which every word is an operand.
@@ -38,7 +38,7 @@ pub(crate) struct Arguments {
 
 /// Returns the index of the first of `words` that is no flag and no flag's value; `None` if there is none, or
 /// if a flag before it is not among `flags`.
-pub(crate) fn first_operand(flags: &[Flag], words: &[String]) -> Option<usize> {
+pub fn first_operand(flags: &[Flag], words: &[String]) -> Option<usize> {
     let mut index = 0;
     while is_flag(words.get(index)?) {
         index += word_count(flags, &detach(flags, &words[index]))?;
@@ -48,7 +48,7 @@ pub(crate) fn first_operand(flags: &[Flag], words: &[String]) -> Option<usize> {
 
 /// Returns a misplaced `word` for a message. It ends at the first `:` or `=`, because a password may follow,
 /// as in `-uroot:secret`.
-pub(crate) fn without_password(word: &str) -> String {
+pub fn without_password(word: &str) -> String {
     match word.find([':', '=']) {
         Some(index) => format!("{}...", &word[..=index]),
         None => word.to_owned(),
@@ -78,7 +78,7 @@ fn word_count(flags: &[Flag], word: &str) -> Option<usize> {
 /// `-discovery-token`.
 fn detach(flags: &[Flag], word: &str) -> String {
     let name = word[1..].split('=').next().unwrap_or_default();
-    let is_long = find(flags, name).is_some() || crate::config::flags::find(name).is_some();
+    let is_long = find(flags, name).is_some() || kelson_member::config::flags::find(name).is_some();
     match word[1..].split_at_checked(1) {
         Some((letter, value)) if !is_long && find(flags, letter).is_some() => {
             format!("-{letter}={value}")
@@ -89,7 +89,7 @@ fn detach(flags: &[Flag], word: &str) -> String {
 
 impl Arguments {
     /// Parses `words` as operands and `declared` flags.
-    pub(crate) fn parse(
+    pub fn parse(
         declared: Vec<Flag>,
         words: &[String],
         environment: &[(String, String)],
@@ -124,7 +124,7 @@ impl Arguments {
     }
 
     /// Returns the first operand as a path.
-    pub(crate) fn file(&self) -> PathBuf {
+    pub fn file(&self) -> PathBuf {
         PathBuf::from(&self.operands[0])
     }
 
@@ -142,24 +142,24 @@ impl Arguments {
     }
 
     /// Returns the value of the environment variable `name`, unless it is empty.
-    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+    pub fn variable(&self, name: &str) -> Option<&str> {
         let (_, value) = self.environment.iter().find(|(known, _)| known == name)?;
         Some(value.as_str()).filter(|value| !value.is_empty())
     }
 
     /// Returns the last value that the command line gives the flag `name`.
-    pub(crate) fn given(&self, name: &str) -> Option<&str> {
+    pub fn given(&self, name: &str) -> Option<&str> {
         let (_, value) = self.given.iter().rfind(|(given, _)| *given == name)?;
         Some(value)
     }
 
     /// Returns every value that the command line gives the flag `name`, in their order.
-    pub(crate) fn all_given(&self, name: &str) -> Vec<&str> {
+    pub fn all_given(&self, name: &str) -> Vec<&str> {
         let given = self.given.iter().filter(|(given, _)| *given == name);
         given.map(|(_, value)| value.as_str()).collect()
     }
 
-    pub(crate) fn is_given(&self, name: &str) -> bool {
+    pub fn is_given(&self, name: &str) -> bool {
         self.given(name).is_some()
     }
 
@@ -176,7 +176,7 @@ impl Arguments {
 
     /// Returns the value of the flag `name` from the command line, or else from its variable, unless it is
     /// empty.
-    pub(crate) fn supplied(&self, name: &str) -> Option<&str> {
+    pub fn supplied(&self, name: &str) -> Option<&str> {
         self.given(name)
             .or(self.inherited(name))
             .filter(|value| !value.is_empty())
@@ -184,7 +184,7 @@ impl Arguments {
 
     /// Returns the value of the flag `name`: from the command line, or else from its variable, or else its
     /// default. An empty value stands for the default, if there is one.
-    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+    pub fn text(&self, name: &str) -> Option<&str> {
         match self.flag(name).default {
             "" => self.given(name).or(self.inherited(name)),
             default => self.supplied(name).or(Some(default)),
@@ -192,7 +192,7 @@ impl Arguments {
     }
 
     /// Returns the value of the flag `name` as `parse` reads it.
-    pub(crate) fn typed<T, E: Display>(
+    pub fn typed<T, E: Display>(
         &self,
         name: &str,
         parse: impl Fn(&str) -> Result<T, E>,
@@ -202,7 +202,7 @@ impl Arguments {
     }
 
     /// As [`Self::typed`], for a flag that has a default or must be given.
-    pub(crate) fn required<T, E: Display>(
+    pub fn required<T, E: Display>(
         &self,
         name: &str,
         parse: impl Fn(&str) -> Result<T, E>,
@@ -215,7 +215,7 @@ impl Arguments {
 
     /// Returns the items of a flag whose values are separated by commas, and add up if it is repeated. Those
     /// of the last come first, so that a script can put its caller's choice after its own.
-    pub(crate) fn list<T, E: Display>(
+    pub fn list<T, E: Display>(
         &self,
         name: &str,
         parse: impl Fn(&str) -> Result<T, E>,
@@ -241,25 +241,25 @@ impl Arguments {
     }
 
     /// Returns the value of a flag that is a path; `None` if it is missing or empty.
-    pub(crate) fn path(&self, name: &str) -> Option<PathBuf> {
+    pub fn path(&self, name: &str) -> Option<PathBuf> {
         self.text(name).filter(|text| !text.is_empty()).map(PathBuf::from)
     }
 
     /// Returns the value of a flag that is an unsigned integer, in any base that Go reads.
-    pub(crate) fn number(&self, name: &str) -> Result<Option<u64>, CommandError> {
+    pub fn number(&self, name: &str) -> Result<Option<u64>, CommandError> {
         self.typed(name, quantity::unsigned)
     }
 
-    pub(crate) fn is_set(&self, name: &str) -> Result<bool, CommandError> {
+    pub fn is_set(&self, name: &str) -> Result<bool, CommandError> {
         self.required(name, quantity::boolean)
     }
 
-    pub(crate) fn duration(&self, name: &str) -> Result<Duration, CommandError> {
+    pub fn duration(&self, name: &str) -> Result<Duration, CommandError> {
         Ok(self.required(name, quantity::duration)?.length())
     }
 
     /// Returns the value of a flag that must be one of `words`.
-    pub(crate) fn choice(&self, name: &str, words: &[&'static str]) -> Result<&'static str, CommandError> {
+    pub fn choice(&self, name: &str, words: &[&'static str]) -> Result<&'static str, CommandError> {
         self.required(name, |text| {
             let known = words.iter().copied().find(|word| *word == text);
             known.ok_or_else(|| anyhow!("expected one of {}", words.join(", ")))
@@ -280,7 +280,7 @@ impl Arguments {
 
     /// Reads the keys of encryption at rest, at the first call. Either of their flags, unless it is empty,
     /// overrides both variables.
-    pub(crate) fn keys(&self) -> Result<&Keyring, CommandError> {
+    pub fn keys(&self) -> Result<&Keyring, CommandError> {
         if let Some(keys) = self.keys.get() {
             return Ok(keys);
         }
@@ -312,7 +312,7 @@ impl Arguments {
 }
 
 /// A type that [`plain`] parses.
-pub(crate) trait Plain: FromStr<Err: Display> {
+pub trait Plain: FromStr<Err: Display> {
     /// What an error says that a valid value is.
     const EXPECTED: &str = "a whole number, such as 3";
 }
@@ -335,11 +335,23 @@ impl Plain for PathBuf {
 }
 
 /// Parses a value as Rust does, for [`Arguments::typed`].
-pub(crate) fn plain<T: Plain>(text: &str) -> anyhow::Result<T> {
+pub fn plain<T: Plain>(text: &str) -> anyhow::Result<T> {
     (text.parse()).map_err(|error| anyhow!("{error}; expected {}", T::EXPECTED))
 }
 
 /// Returns the error for `text`, which the flag `name` does not accept.
 pub(crate) fn invalid(name: &str, text: &str, cause: &(impl Display + ?Sized)) -> CommandError {
     CommandError::Syntax(format!("invalid value {text:?} for --{name}: {cause:#}"))
+}
+
+/// Returns a word of the command line or of the environment as text, with U+FFFD for invalid UTF-8.
+pub fn text(word: std::ffi::OsString) -> String {
+    word.to_string_lossy().into_owned()
+}
+
+/// Returns the names and values of this process's environment variables.
+pub fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .map(|(name, value)| (text(name), text(value)))
+        .collect()
 }

@@ -5,37 +5,37 @@ use std::time::Duration;
 
 use tonic::{Response, Status};
 
-use crate::api::client::{Access, Client, Reply, within};
-use crate::base::runtime::Runtime;
-use crate::cli::common::choice::Preference;
-use crate::cli::common::session::{Failure, Session};
+use crate::common::choice::Preference;
+use crate::common::session::{Failure, Session};
+use kelson_member::api::client::{Access, Client, Reply, within};
+use kelson_member::base::runtime::Runtime;
 
 /// A [`Session`] with a runtime of its own. Its calls block, and all go to the same member.
-pub(crate) struct Blocking {
+pub struct Blocking {
     session: Session,
     runtime: Runtime,
 }
 
 impl Blocking {
     /// Connects to the first endpoint that has a leader and accepts writes, or else to any that responds.
-    pub(crate) fn connect(access: &Access) -> anyhow::Result<Self> {
+    pub fn connect(access: &Access) -> anyhow::Result<Self> {
         Self::connect_preferring(access, Preference::FirstWritable)
     }
 
     /// Connects to the best endpoint by `preference`, and logs in.
-    pub(crate) fn connect_preferring(access: &Access, preference: Preference) -> anyhow::Result<Self> {
+    pub fn connect_preferring(access: &Access, preference: Preference) -> anyhow::Result<Self> {
         let runtime = Runtime::new().map_err(anyhow::Error::msg)?;
         let session = runtime.block_on(Session::open_preferring(access, preference))?;
         Ok(Self { session, runtime })
     }
 
     /// Whether the member had a leader when it was last asked.
-    pub(crate) fn has_leader(&self) -> bool {
+    pub fn has_leader(&self) -> bool {
         self.session.has_leader
     }
 
     /// Makes `call` by the rules of [`Session::change`]: only a refused token causes a repetition.
-    pub(crate) fn change<T>(
+    pub fn change<T>(
         &mut self,
         call: impl AsyncFnOnce(&Client) -> Result<Response<T>, Status> + Clone,
     ) -> Result<T, Failure> {
@@ -43,17 +43,17 @@ impl Blocking {
     }
 
     /// Waits for the response of `call`, for at most [`Access::timeout`].
-    pub(crate) fn call<T>(&self, call: impl Reply<Response<T>>) -> Result<T, Status> {
+    pub fn call<T>(&self, call: impl Reply<Response<T>>) -> Result<T, Status> {
         self.runtime.block_on(self.session.client.call(call))
     }
 
     /// Waits for `reply`, for at most `limit`.
-    pub(crate) fn within<T>(&self, limit: Duration, reply: impl Reply<T>) -> Result<T, Status> {
+    pub fn within<T>(&self, limit: Duration, reply: impl Reply<T>) -> Result<T, Status> {
         self.runtime.block_on(within(limit, reply))
     }
 
     /// Returns the message for a failed call, which names the endpoint.
-    pub(crate) fn failure(&self, status: &Status) -> String {
+    pub fn failure(&self, status: &Status) -> String {
         self.session.failure(status)
     }
 }

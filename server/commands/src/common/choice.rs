@@ -16,11 +16,11 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Status};
 
-use crate::api::client::{Client, Dialer, cause, within};
-use crate::cli::common::connection::{certificate_advice, is_refused, setup_mistake};
-use crate::cli::common::rpc_status::{is_about_user, is_from_member, is_no_leader};
-use crate::config::urls::Url;
-use crate::rpc::errors::ClientError;
+use crate::common::connection::{certificate_advice, is_refused, setup_mistake};
+use crate::common::rpc_status::{is_about_user, is_from_member, is_no_leader};
+use kelson_member::api::client::{Client, Dialer, cause, within};
+use kelson_member::config::urls::Url;
+use kelson_member::rpc::errors::ClientError;
 
 /// How long the earlier endpoints of the list may still respond after a later one has proved suitable.
 /// A frozen member delays a command by this much. A lower value would pass over a healthy member on another
@@ -29,7 +29,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Which member a command prefers, among those that have a leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Preference {
+pub enum Preference {
     /// The voter that responds first.
     FastestVoter,
     /// The first in the list that accepts writes: a voter or a replica.

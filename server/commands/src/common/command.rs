@@ -2,11 +2,11 @@
 
 use std::io::Write;
 
-use crate::cli::common::arguments::{Arguments, without_password};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::config::flags::parse::{Arity, GrammarError};
-use crate::config::flags::suggest;
+use crate::common::arguments::{Arguments, without_password};
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
+use kelson_member::config::flags::parse::{Arity, GrammarError};
+use kelson_member::config::flags::suggest;
 
 /// Width of the help, in characters.
 const COLUMNS: usize = 110;
@@ -26,7 +26,7 @@ const SHARED_LINES: [(&str, &str); 8] = [
 ];
 
 /// A subcommand, or a group of them.
-pub(crate) struct Command {
+pub struct Command {
     /// The words after `kelson`.
     pub name: &'static str,
     /// What follows the name in the usage line.
@@ -43,7 +43,7 @@ pub(crate) struct Command {
 
 /// What a command takes besides its flags.
 #[derive(Clone, Copy)]
-pub(crate) enum Takes {
+pub enum Takes {
     /// Exactly these operands, by the names that messages use.
     Operands(&'static [&'static str]),
     /// At most one operand, by the name that messages use.
@@ -60,7 +60,7 @@ pub(crate) enum Takes {
 
 impl Command {
     /// The start of a group's declaration.
-    pub(crate) const GROUP: Self = Self {
+    pub const GROUP: Self = Self {
         name: "",
         synopsis: "",
         summary: "",
@@ -71,11 +71,11 @@ impl Command {
     };
 
     /// The last word of its name.
-    pub(crate) fn word(&self) -> &'static str {
+    pub fn word(&self) -> &'static str {
         self.name.rsplit(' ').next().unwrap_or_default()
     }
 
-    pub(crate) fn subcommands(&self) -> &'static [Self] {
+    pub fn subcommands(&self) -> &'static [Self] {
         match self.takes {
             Takes::Subcommand(commands) => commands,
             _ => &[],
@@ -83,7 +83,7 @@ impl Command {
     }
 
     /// Returns its flags, each name once.
-    pub(crate) fn flags(&self) -> Vec<Flag> {
+    pub fn flags(&self) -> Vec<Flag> {
         let mut flags = Vec::<Flag>::new();
         for flag in self.flags.concat() {
             if flags.iter().all(|earlier| earlier.name != flag.name) {
@@ -95,7 +95,7 @@ impl Command {
 
     /// Returns its flags and those of all commands below it. Those that take a value come first, so before
     /// the name of a command, `--prefix` is that of `status` and not that of `get`.
-    pub(crate) fn flags_of_tree(&self) -> Vec<Flag> {
+    pub fn flags_of_tree(&self) -> Vec<Flag> {
         let below = self.subcommands().iter().flat_map(Self::flags_of_tree);
         let mut flags: Vec<_> = below.chain(self.flags()).collect();
         flags.sort_by_key(|flag| flag.arity == Arity::Boolean);
@@ -103,7 +103,7 @@ impl Command {
     }
 
     /// Parses the `words` that follow its name. Returns `None` if they ask for help.
-    pub(crate) fn parse(
+    pub fn parse(
         &self,
         words: &[String],
         environment: &[(String, String)],
@@ -172,7 +172,7 @@ impl Command {
     }
 
     /// Returns the table of its subcommands, which is empty for a command without subcommands.
-    pub(crate) fn list_of_commands(&self) -> String {
+    pub fn list_of_commands(&self) -> String {
         self.table_of_commands(&[])
     }
 
@@ -193,7 +193,7 @@ impl Command {
     }
 
     /// Returns the output of `--help`.
-    pub(crate) fn help(&self) -> String {
+    pub fn help(&self) -> String {
         let usage = ["Usage: kelson", self.name, self.synopsis].join(" ");
         let mut text = usage.replace("  ", " ").trim_end().to_owned() + "\n";
         let about = if self.about.is_empty() {

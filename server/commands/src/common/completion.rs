@@ -4,11 +4,11 @@
 //! Each script finds the command among the words before the cursor, and offers its subcommands or its flags.
 //! For all else it offers file names.
 
-use crate::cli::common::command::Command;
-use crate::config::flags::{self, parse::Arity};
+use crate::common::command::Command;
+use kelson_member::config::flags::{self, parse::Arity};
 
 /// The shells that have a script.
-pub(crate) const SHELLS: [&str; 3] = ["bash", "zsh", "fish"];
+pub const SHELLS: [&str; 3] = ["bash", "zsh", "fish"];
 
 /// What may follow a command.
 struct Choices {
@@ -22,7 +22,7 @@ struct Choices {
 
 /// Returns the script for `shell`, or `None` if it is not among [`SHELLS`]. `root` is the program's table of
 /// commands.
-pub(crate) fn script(root: &Command, shell: &str) -> Option<String> {
+pub fn script(root: &Command, shell: &str) -> Option<String> {
     let mut all = Vec::new();
     collect(root, root, &mut all);
     match shell {

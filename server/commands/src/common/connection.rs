@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 
-use crate::api::client::{Access, Dialer};
-use crate::base::key_text::printable;
-use crate::base::runtime::Runtime;
-use crate::base::secret;
-use crate::cli::common::arguments::{Arguments, invalid};
-use crate::cli::common::flag::{ETCDCTL, Flag, WRITE_OUT};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::prompt::read_password;
-use crate::config::flags::go_value::parse_duration;
-use crate::config::tls::{KeyPairFiles, TlsSettings};
-use crate::config::urls::Url;
-use crate::member::server::discovery::srv;
-use crate::security::tls::wrong_dates_in;
+use crate::common::arguments::{Arguments, invalid};
+use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
+use crate::common::output::{CommandError, say};
+use crate::common::prompt::read_password;
+use kelson_member::api::client::{Access, Dialer};
+use kelson_member::base::key_text::printable;
+use kelson_member::base::runtime::Runtime;
+use kelson_member::base::secret;
+use kelson_member::config::flags::go_value::parse_duration;
+use kelson_member::config::tls::{KeyPairFiles, TlsSettings};
+use kelson_member::config::urls::Url;
+use kelson_member::security::tls::wrong_dates_in;
+use kelson_member::server::discovery::srv;
 
 /// Shortest interval of pings, as in gRPC's Go client. etcd closes a connection that pings more often than
 /// every 5 s.
@@ -29,7 +29,7 @@ const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The flags that every command of etcdctl takes.
 #[rustfmt::skip]
-pub(crate) const FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
+pub const FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
     Flag::value("endpoints", "127.0.0.1:2379", "Client URLs, separated by commas. A repetition adds to them, in front."),
     Flag::value("discovery-srv", "", "Take the endpoints from this domain's SRV records instead.").letter("d"),
     Flag::value("discovery-srv-name", "", "Suffix of the service name in those records."),
@@ -54,7 +54,7 @@ pub(crate) const FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
 ]);
 
 /// Reads [`FLAGS`]. It may query DNS, and read a password from standard input.
-pub(crate) fn access(arguments: &Arguments) -> Result<Access, CommandError> {
+pub fn access(arguments: &Arguments) -> Result<Access, CommandError> {
     let text = |name| arguments.text(name).filter(|text| !text.is_empty());
     let duration = |name| {
         let time = match arguments.duration(name) {
@@ -99,7 +99,7 @@ pub(crate) fn access(arguments: &Arguments) -> Result<Access, CommandError> {
 
 /// Warns if the client certificate of `tls` has expired, or is not valid yet. The command goes on, because a
 /// member may not ask for a certificate, or may have another time.
-pub(crate) fn warn_of_wrong_dates(tls: &TlsSettings) {
+pub fn warn_of_wrong_dates(tls: &TlsSettings) {
     if let Some(KeyPairFiles { certificate, .. }) = &tls.key_pair
         && let Some(predicate) = wrong_dates_in(certificate)
     {
@@ -314,7 +314,7 @@ pub(crate) async fn setup_mistake(url: &Url, error: &(dyn Error + Send + Sync + 
 }
 
 /// Returns the name and the password of `--user`. Without `password` or one in `user`, it asks for it.
-pub(crate) fn credentials(user: &str, password: Option<&str>) -> anyhow::Result<(String, String)> {
+pub fn credentials(user: &str, password: Option<&str>) -> anyhow::Result<(String, String)> {
     Ok(match (password, user.split_once(':')) {
         (Some(password), _) => (user.to_owned(), password.to_owned()),
         (None, Some((name, password))) => (name.to_owned(), password.to_owned()),

@@ -1,30 +1,30 @@
 //! [`Flag`]: the declaration of a subcommand's flag, and those that several subcommands share.
 
-use crate::base::encryption::KEY_FLAGS;
-use crate::config::flags::parse::Arity;
+use kelson_member::base::encryption::KEY_FLAGS;
+use kelson_member::config::flags::parse::Arity;
 
 /// How the names of etcdctl's variables begin.
-pub(crate) const ETCDCTL: &str = "ETCDCTL_";
+pub const ETCDCTL: &str = "ETCDCTL_";
 
 #[rustfmt::skip]
 pub(crate) const WRITE_OUT: Flag = Flag::value("write-out", "simple", "Output format: simple or json.").letter("w");
 
 /// The keys of encryption at rest, which come from the same flags and variables as a member's.
 #[rustfmt::skip]
-pub(crate) const KEYS: &[Flag] = &Flag::with_variables("ETCD_", [
+pub const KEYS: &[Flag] = &Flag::with_variables("ETCD_", [
     Flag::value(KEY_FLAGS[0], "", "File with the keys of an encrypted member, as for the server."),
     Flag::value(KEY_FLAGS[1], "", "Shell command that prints those keys instead."),
 ]);
 
 #[rustfmt::skip]
-pub(crate) const IDENTITY: Flag = Flag::value("identity", "", "File with the private age key of an encrypted backup or archive.");
+pub const IDENTITY: Flag = Flag::value("identity", "", "File with the private age key of an encrypted backup or archive.");
 
 #[rustfmt::skip]
 pub(crate) const PREFIX: Flag = Flag::value("prefix", "", r"Only keys with this prefix. \xNN stands for any byte, and \\ for a backslash.");
 
 /// One flag of a subcommand.
 #[derive(Clone, Copy)]
-pub(crate) struct Flag {
+pub struct Flag {
     /// Without dashes.
     pub name: &'static str,
     pub letter: Option<&'static str>,
@@ -39,7 +39,7 @@ pub(crate) struct Flag {
 
 impl Flag {
     /// Returns a flag that takes a value.
-    pub(crate) const fn value(name: &'static str, default: &'static str, help: &'static str) -> Self {
+    pub const fn value(name: &'static str, default: &'static str, help: &'static str) -> Self {
         Self {
             name,
             letter: None,
@@ -51,18 +51,18 @@ impl Flag {
     }
 
     /// Returns a flag that may stand alone.
-    pub(crate) const fn switch(name: &'static str, default: &'static str, help: &'static str) -> Self {
+    pub const fn switch(name: &'static str, default: &'static str, help: &'static str) -> Self {
         let mut flag = Self::value(name, default, help);
         flag.arity = Arity::Boolean;
         flag
     }
 
-    pub(crate) const fn letter(mut self, letter: &'static str) -> Self {
+    pub const fn letter(mut self, letter: &'static str) -> Self {
         self.letter = Some(letter);
         self
     }
 
-    pub(crate) const fn help(self, help: &'static str) -> Self {
+    pub const fn help(self, help: &'static str) -> Self {
         Self { help, ..self }
     }
 
@@ -77,10 +77,7 @@ impl Flag {
     }
 
     /// Gives each of `flags` an environment variable: `prefix`, and its name in upper case.
-    pub(crate) const fn with_variables<const N: usize>(
-        prefix: &'static str,
-        mut flags: [Self; N],
-    ) -> [Self; N] {
+    pub const fn with_variables<const N: usize>(prefix: &'static str, mut flags: [Self; N]) -> [Self; N] {
         let mut index = 0;
         while index < N {
             flags[index].variable_prefix = Some(prefix);
@@ -90,7 +87,7 @@ impl Flag {
     }
 
     /// Returns the name of its environment variable.
-    pub(crate) fn variable(&self) -> Option<String> {
+    pub fn variable(&self) -> Option<String> {
         Some(self.variable_prefix?.to_owned() + &self.name.to_uppercase().replace('-', "_"))
     }
 }

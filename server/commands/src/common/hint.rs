@@ -5,7 +5,7 @@
 //! looked up by meaning first, and a misspelling must begin like the command that it suggests.
 
 use super::command::Command;
-use crate::config::flags::suggest;
+use kelson_member::config::flags::suggest;
 
 /// Words from other programs, and the full name of the command that does their job.
 const SYNONYMS: &[(&[&str], &str)] = &[
@@ -26,7 +26,7 @@ const SYNONYMS: &[(&[&str], &str)] = &[
 
 /// Returns what to type instead of `word`, which is not a command of `group`. There can be several
 /// candidates.
-pub(crate) fn commands_for(group: &Command, word: &str) -> Vec<&'static str> {
+pub fn commands_for(group: &Command, word: &str) -> Vec<&'static str> {
     let word = word.to_ascii_lowercase();
     let within_group = |name: &'static str| match group.name {
         "" => Some(name),

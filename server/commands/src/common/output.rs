@@ -6,7 +6,7 @@ use kelson_storage::error::Fault;
 
 /// Why a command has failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CommandError {
+pub enum CommandError {
     /// The command line is wrong, and nothing was done.
     #[error("{0}")]
     Syntax(String),
@@ -25,7 +25,7 @@ pub(crate) enum CommandError {
 }
 
 impl CommandError {
-    pub(crate) fn syntax(cause: &str) -> Self {
+    pub fn syntax(cause: &str) -> Self {
         Self::Syntax(cause.to_owned())
     }
 }
@@ -44,7 +44,7 @@ impl From<String> for CommandError {
 }
 
 /// Writes `text` to standard output immediately, for a command that goes on even if its reader has gone away.
-pub(crate) fn print(text: &str) -> io::Result<()> {
+pub fn print(text: &str) -> io::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
@@ -52,7 +52,7 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
 }
 
 /// Writes `text` to standard error.
-pub(crate) fn say(text: &str) {
+pub fn say(text: &str) {
     // There is no other place to report that this has failed.
     let _ = io::stderr().write_all(text.as_bytes());
 }

@@ -10,7 +10,7 @@ const STEP_BYTES: u64 = 1024 * 1024;
 
 /// Returns a function that moves a bar to the given number of `total_bytes`. The bar disappears when the
 /// function is dropped.
-pub(crate) fn bar(label: &'static str, total_bytes: u64) -> impl FnMut(u64) {
+pub fn bar(label: &'static str, total_bytes: u64) -> impl FnMut(u64) {
     let style = ProgressStyle::with_template("{msg:10} {wide_bar} {percent:>3}%  {eta:>3} left");
     let bar = ProgressBar::new(total_bytes)
         .with_style(style.expect("the template is valid"))
@@ -35,7 +35,7 @@ pub(crate) fn bar_beside_output(label: &'static str, total_bytes: u64) -> impl F
 pub(crate) fn ignore(_bytes: u64) {}
 
 /// Shows that work of unknown size is going on, until the result is dropped.
-pub(crate) fn spinner(label: &'static str) -> impl Sized {
+pub fn spinner(label: &'static str) -> impl Sized {
     let spinner = ProgressBar::new_spinner()
         .with_message(label)
         .with_finish(ProgressFinish::AndClear);
@@ -44,14 +44,14 @@ pub(crate) fn spinner(label: &'static str) -> impl Sized {
 }
 
 /// A writer that reports the bytes written so far.
-pub(crate) struct Counted<W, F> {
+pub struct Counted<W, F> {
     output: W,
     report: F,
     bytes: u64,
 }
 
 impl<W, F> Counted<W, F> {
-    pub(crate) fn new(output: W, report: F) -> Self {
+    pub fn new(output: W, report: F) -> Self {
         Self {
             output,
             report,

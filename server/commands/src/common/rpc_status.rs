@@ -6,8 +6,8 @@ use std::error::Error;
 
 use tonic::{Code, Status};
 
-use crate::cli::common::connection::is_refused;
-use crate::rpc::errors::ClientError;
+use crate::common::connection::is_refused;
+use kelson_member::rpc::errors::ClientError;
 
 /// Whether a call that has failed with `status` may succeed on another connection, or with a new token.
 pub(crate) fn is_transient(status: &Status) -> bool {
@@ -19,7 +19,7 @@ pub(crate) fn is_transient(status: &Status) -> bool {
 }
 
 /// Whether an error's `text` says that the token has expired, or is older than a change of users and roles.
-pub(crate) fn is_about_token(text: &str) -> bool {
+pub fn is_about_token(text: &str) -> bool {
     text.contains("invalid auth token") || text.contains("revision of auth store is old")
 }
 

@@ -12,14 +12,14 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Response, Status};
 
-use crate::api::client::{Access, Client, Dialer, Reply, cause, within};
-use crate::cli::common::choice::{Candidate, FailedEndpoint, Preference, choose, probe};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::rpc_status::{
+use crate::common::choice::{Candidate, FailedEndpoint, Preference, choose, probe};
+use crate::common::output::CommandError;
+use crate::common::rpc_status::{
     has_unknown_outcome, is_about_token, is_from_member, is_no_leader, is_transient,
 };
-use crate::config::urls::Url;
-use crate::rpc::errors::ClientError;
+use kelson_member::api::client::{Access, Client, Dialer, Reply, cause, within};
+use kelson_member::config::urls::Url;
+use kelson_member::rpc::errors::ClientError;
 
 /// How long endpoints that refuse connections are dialed again, without `--dial-timeout`. Source: etcdctl's
 /// default for that flag.
@@ -54,7 +54,7 @@ pub(crate) enum NoSession {
 /// A call that has failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct Failure {
+pub struct Failure {
     pub status: Status,
     /// The message for the user, which begins with the endpoint.
     pub text: String,

@@ -1,4 +1,4 @@
 //! The commands that read the status reports of running members: `kelson status` and `kelson doctor`.
 
-pub(super) mod doctor;
-pub(super) mod status;
+pub mod doctor;
+pub mod status;

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 
 use kelson_storage::etcd::Database;
 
-use crate::base::encryption::KEY_FLAGS;
-use crate::base::escape::shell_word;
-use crate::cli::backup::snapshot::input::{self, Input};
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, KEYS};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::progress;
-use crate::config::flags::quantity;
-use crate::data::data_dir::Identity;
-use crate::data::owner::follow_member;
-use crate::import::leave::{Leave, Left, Loss, Options, Outcome, QUOTA_BYTES_DEFAULT};
+use crate::backup::snapshot::input::{self, Input};
+use crate::common::arguments::{Arguments, plain};
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, KEYS};
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
+use kelson_member::base::encryption::KEY_FLAGS;
+use kelson_member::base::escape::shell_word;
+use kelson_member::config::flags::quantity;
+use kelson_member::data::data_dir::Identity;
+use kelson_member::data::owner::follow_member;
+use kelson_member::import::leave::{Leave, Left, Loss, Options, Outcome, QUOTA_BYTES_DEFAULT};
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "leave",
     synopsis: "[FILE] --data-dir D [flags]",
     summary: "Convert a stopped member's directory back to etcd's format.",
@@ -40,9 +40,9 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// Checks that the command accepts `words`, and can load the keys that they or this process's variables name.
-pub(crate) fn check_arguments(words: &[String]) -> anyhow::Result<()> {
+pub fn check_arguments(words: &[String]) -> anyhow::Result<()> {
     let check = || {
-        let arguments = COMMAND.parse(words, &crate::cli::environment())?;
+        let arguments = COMMAND.parse(words, &crate::common::arguments::environment())?;
         let arguments = arguments.ok_or_else(|| CommandError::syntax("it would only print its help"))?;
         arguments.keys()?;
         read_options(&arguments).map(drop)

@@ -7,13 +7,13 @@ use kelson_storage::store::ReadError;
 use serde_json::{Value, json};
 
 use super::{DIRECTORIES, Member};
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, KEYS};
-use crate::cli::common::output::CommandError;
+use crate::common::arguments::{Arguments, plain};
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, KEYS};
+use crate::common::output::CommandError;
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "db-hash",
     synopsis: "--data-dir D [flags]",
     summary: "Print the hashes of a stopped member's state.",

@@ -5,10 +5,10 @@
 //! data. They read a member through a [`ReadOnlyDisk`]: they run the same recovery as startup, refuse the
 //! same data, and modify neither log nor database. They refuse a running member, which holds its file locks.
 
-pub(super) mod db_hash;
+pub mod db_hash;
 mod raft_request;
-pub(super) mod reset_root;
-pub(super) mod wal_dump;
+pub mod reset_root;
+pub mod wal_dump;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use kelson_raft::offline::Log;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 
-use crate::base::encryption;
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::{CommandError, say};
-use crate::data::copies::MemberFiles;
-use crate::data::data_dir::{self, Identity};
+use crate::common::arguments::{Arguments, plain};
+use crate::common::flag::Flag;
+use crate::common::output::{CommandError, say};
+use kelson_member::base::encryption;
+use kelson_member::data::copies::MemberFiles;
+use kelson_member::data::data_dir::{self, Identity};
 
 /// The flags that name the member.
 const DIRECTORIES: &[Flag] = &[

@@ -252,7 +252,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::rpc::convert;
+    use kelson_member::rpc::convert;
 
     /// Through the wire and back, as a tool that reads the dump would.
     fn through_the_wire(command: &Command) -> InternalRaftRequest {

@@ -12,19 +12,19 @@ use kelson_storage::disk::{Disk, DiskFile};
 use kelson_storage::feature_level::FeatureLevel;
 
 use super::{DIRECTORIES, Member};
-use crate::base::secret;
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, KEYS};
-use crate::cli::common::output::CommandError;
-use crate::data::owner::follow_member;
+use crate::common::arguments::{Arguments, plain};
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, KEYS};
+use crate::common::output::CommandError;
+use kelson_member::base::secret;
+use kelson_member::data::owner::follow_member;
 
-use crate::cli::common::prompt::read_password;
-use crate::security::auth::hash_password;
-use crate::security::auth::root_reset::{RootReset, give_to_member};
+use crate::common::prompt::read_password;
+use kelson_member::security::auth::hash_password;
+use kelson_member::security::auth::root_reset::{RootReset, give_to_member};
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "reset-root-password",
     synopsis: "--data-dir D [flags]",
     summary: "Set a new password for root through a stopped member.",

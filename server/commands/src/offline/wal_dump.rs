@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 
 use super::raft_request::{kind, raft_request};
 use super::{DIRECTORIES, Member};
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, KEYS};
-use crate::cli::common::output::{CommandError, say};
+use crate::common::arguments::{Arguments, plain};
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, KEYS};
+use crate::common::output::{CommandError, say};
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "wal-dump",
     synopsis: "--data-dir D [flags]",
     summary: "Print a stopped member's log.",

@@ -20,11 +20,11 @@ use super::remote::api::{Answer, Api};
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
 use super::world::{HostState, Intent, Role, RunState, Step, World};
-use crate::api::client::ServerHosts;
-use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
-use crate::cli::deployment::setup::environment::{self, CLUSTER_STATE};
-use crate::cli::deployment::setup::trust_log::{Change, Log};
-use crate::frontend::status_page::report::Report;
+use crate::setup::directory::{Directory, MEMBER_SETTINGS};
+use crate::setup::environment::{self, CLUSTER_STATE};
+use crate::setup::trust_log::{Change, Log};
+use kelson_member::api::client::ServerHosts;
+use kelson_member::frontend::status_page::report::Report;
 
 /// Why a step was not carried out.
 #[derive(Debug, thiserror::Error)]

@@ -9,16 +9,16 @@ use super::desired::{DesiredMember, Scope};
 use super::observe::Site;
 use super::remote::pause;
 use super::world::{HostState, Intent, RunState, World};
-use crate::base::pem::{self, Kind};
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::environment;
-use crate::cli::deployment::setup::trust_log::{Change, Log};
-use crate::cli::diagnosis::doctor;
-use crate::frontend::status_page::problems;
-use crate::frontend::status_page::report::Report;
-use crate::security::tls::certificate::fingerprint;
-use crate::security::tls::expiry::FINGERPRINTS_MAX;
+use crate::setup::directory::Directory;
+use crate::setup::environment;
+use crate::setup::trust_log::{Change, Log};
+use kelson_commands::common::output::CommandError;
+use kelson_commands::diagnosis::doctor;
+use kelson_member::base::pem::{self, Kind};
+use kelson_member::frontend::status_page::problems;
+use kelson_member::frontend::status_page::report::Report;
+use kelson_member::security::tls::certificate::fingerprint;
+use kelson_member::security::tls::expiry::FINGERPRINTS_MAX;
 
 /// How long the doctor waits for the members to report new certificates. A member polls its files every 5 s,
 /// and its peers learn of them from its next health report.

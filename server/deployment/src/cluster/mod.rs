@@ -90,4 +90,4 @@ mod remote;
 mod run;
 mod world;
 
-pub(crate) use self::commands::GROUP;
+pub use self::commands::GROUP;

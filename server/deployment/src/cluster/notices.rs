@@ -10,13 +10,13 @@ use super::desired::Scope;
 use super::forecast::Forecast;
 use super::observe::Site;
 use super::world::{HostState, Intent, Step, THE_BINARY, World};
-use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::revocation;
-use crate::cli::deployment::setup::rotation::Rotation;
-use crate::cli::deployment::setup::trust_log::Change;
-use crate::cli::diagnosis::status::client_certificates::{InUse, in_use};
-use crate::frontend::status_page::report::Report;
+use crate::setup::certificate::Certificate;
+use crate::setup::directory::Directory;
+use crate::setup::revocation;
+use crate::setup::rotation::Rotation;
+use crate::setup::trust_log::Change;
+use kelson_commands::diagnosis::status::client_certificates::{InUse, in_use};
+use kelson_member::frontend::status_page::report::Report;
 
 /// How long a member remembers a client that has disconnected, in seconds.
 const CLIENT_MEMORY_SECONDS: u64 = 24 * 60 * 60;

@@ -8,8 +8,8 @@ use super::desired::DesiredMember;
 use super::forecast::Forecast;
 use super::remote::machine::Dial;
 use super::world::{Data, Goal, HostState, Intent, Step, World};
-use crate::cli::deployment::setup::environment::is_loopback;
-use crate::config::urls::Url;
+use crate::setup::environment::is_loopback;
+use kelson_member::config::urls::Url;
 
 /// Free space that an empty member needs besides its database, in bytes: two segments of the WAL.
 const WAL_BYTES: u64 = 128 << 20;

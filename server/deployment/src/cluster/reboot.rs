@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::observe::Site;
 use super::remote::machine::Remote;
 use super::remote::pause;
-use crate::cli::common::progress;
+use kelson_commands::common::progress;
 
 /// How long a machine may keep running after the request. Nothing shows the progress of a shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10 * 60);

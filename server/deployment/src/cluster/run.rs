@@ -25,9 +25,9 @@ use super::observe::Unreachable;
 use super::remote::pause;
 use super::world::{Goal, HostState, Intent, Next, Reach, Restarts, RunState, Step, World};
 use super::{ending, notices, plan, preflight};
-use crate::base::key_text::printable;
-use crate::cli::common::output::{CommandError, print, say};
-use crate::cli::deployment::setup::directory::Directory;
+use crate::setup::directory::Directory;
+use kelson_commands::common::output::{CommandError, print, say};
+use kelson_member::base::key_text::printable;
 
 /// How long the plan waits for members that are starting or electing. It then expects that they will serve.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -13,7 +13,7 @@ use serde_json::{Value, to_value};
 use super::host::Host;
 use super::protocol::{Call, DATA, REPLY, Request};
 use super::{conversion, pod, system};
-use crate::cli::migration::{check_adoption, leave};
+use kelson_commands::migration::{check_adoption, leave};
 
 /// Longest call, in bytes. It has a bundle of CAs as a list of numbers.
 const CALL_BYTES_MAX: u64 = 16 << 20;
@@ -21,7 +21,7 @@ const CALL_BYTES_MAX: u64 = 16 << 20;
 const LINE_BYTES: usize = 192 << 10;
 
 /// Reads a call from standard input, and prints the reply.
-pub(crate) fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let mut line = String::new();
     let read = io::stdin().lock().take(CALL_BYTES_MAX).read_line(&mut line);
     let call = read

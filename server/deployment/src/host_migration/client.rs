@@ -15,12 +15,12 @@ use tonic::Code;
 use super::invocation::ServerInvocation;
 use super::protocol::{Listed, Login, Roster, Status};
 use super::system;
-use crate::api::client::{Access, Client, Dialer, cause, within};
-use crate::base::runtime::Runtime;
-use crate::cli::common::rpc_status::is_about_token;
-use crate::cli::migration::check_adoption::Hash;
-use crate::config::tls::KeyPairFiles;
-use crate::config::urls::Url;
+use kelson_commands::common::rpc_status::is_about_token;
+use kelson_commands::migration::check_adoption::Hash;
+use kelson_member::api::client::{Access, Client, Dialer, cause, within};
+use kelson_member::base::runtime::Runtime;
+use kelson_member::config::tls::KeyPairFiles;
+use kelson_member::config::urls::Url;
 
 /// Time limit of a call that takes no work. Each observation of a frozen member takes this long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);

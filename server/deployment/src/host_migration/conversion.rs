@@ -14,10 +14,10 @@ use super::paths::ENVIRONMENT_FILE;
 use super::process::Process;
 use super::protocol::{Examination, Findings, Listed, Log, Request, Roster};
 use super::system;
-use crate::base::encryption::{KEY_FLAGS, KeySource};
-use crate::data::data_dir::is_bbolt;
-use crate::data::owner::follow_member;
-use crate::import::leave::{Leave, Standing};
+use kelson_member::base::encryption::{KEY_FLAGS, KeySource};
+use kelson_member::data::data_dir::is_bbolt;
+use kelson_member::data::owner::follow_member;
+use kelson_member::import::leave::{Leave, Standing};
 
 pub(super) const QUOTA: &str = "quota-backend-bytes";
 

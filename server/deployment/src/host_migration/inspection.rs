@@ -10,7 +10,7 @@ use super::account::Account;
 use super::invocation::ServerInvocation;
 use super::protocol::{AGENT_COMMAND, Call, Findings, Options, REPLY, Request};
 use super::{paths, system};
-use crate::cli::migration::check_adoption::{Finding, Severity};
+use kelson_commands::migration::check_adoption::{Finding, Severity};
 
 /// The topics of `check-adoption` that need no data.
 pub(super) const SETTINGS_TOPICS: [&str; 2] = ["flags", "certificates"];

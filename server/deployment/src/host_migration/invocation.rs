@@ -10,12 +10,12 @@ use anyhow::{anyhow, bail};
 
 use super::paths::{self, ENVIRONMENT_FILE};
 use super::process::Process;
-use crate::cli::deployment::setup::env_file::{self, Variables, quote};
-use crate::cli::deployment::setup::settings::{self, split_off_flag};
-use crate::config::Settings;
-use crate::config::flags::merge::Values;
-use crate::config::flags::{file, quantity};
-use crate::config::urls::Url;
+use crate::setup::env_file::{self, Variables, quote};
+use crate::setup::settings::{self, split_off_flag};
+use kelson_member::config::Settings;
+use kelson_member::config::flags::merge::Values;
+use kelson_member::config::flags::{file, quantity};
+use kelson_member::config::urls::Url;
 
 /// Most bytes of a configuration file that are read. A member refuses a larger one.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

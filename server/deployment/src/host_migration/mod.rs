@@ -23,7 +23,7 @@
 //! | `protocol` | the requests to the agent, and its replies |
 
 mod account;
-pub(crate) mod agent;
+pub mod agent;
 mod client;
 mod conversion;
 mod host;
@@ -32,9 +32,9 @@ mod invocation;
 mod paths;
 mod pod;
 mod process;
-pub(crate) mod protocol;
+pub mod protocol;
 mod runnable;
-pub(crate) mod script;
+pub mod script;
 mod service;
 mod shadow;
 mod system;

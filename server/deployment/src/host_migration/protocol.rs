@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::deployment::setup::env_file::Variables;
+use crate::setup::env_file::Variables;
 
 /// The first argument with which the `kelson` program is the agent.
-pub(crate) const AGENT_COMMAND: &str = "move-agent";
+pub const AGENT_COMMAND: &str = "move-agent";
 /// Begins a line with a part of a file, in Base64.
 pub(crate) const DATA: &str = "data ";
 /// Begins the last line, which has a `Result` of the reply and a message, as JSON.

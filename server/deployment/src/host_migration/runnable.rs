@@ -5,7 +5,7 @@ use std::path::Path;
 use super::invocation::ServerInvocation;
 use super::paths;
 use super::protocol::Findings;
-use crate::config::flags::releases::Release;
+use kelson_member::config::flags::releases::Release;
 
 /// Checks that root can create files in each of `directories`, which need not exist yet.
 pub(super) fn check_writable(directories: &[&str], findings: &mut Findings) {

@@ -14,12 +14,12 @@ use super::invocation::ServerInvocation;
 use super::protocol::Findings;
 use super::service::{Form, Service};
 use super::unit::{Unit, is_name_for_etcd};
-use crate::base::key_text::printable;
-use crate::cli::common::output::{print, say};
-use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
+use crate::setup::settings::CONFIG_DIRECTORY;
+use kelson_commands::common::output::{print, say};
+use kelson_member::base::key_text::printable;
 
 /// The first argument with which the `kelson` program is `kelson-move`.
-pub(crate) const COMMAND: &str = "move-member";
+pub const COMMAND: &str = "move-member";
 
 const EXIT_SYNTAX: u8 = 2;
 
@@ -50,7 +50,7 @@ impl From<anyhow::Error> for Stop {
 }
 
 /// Runs the command in `words`.
-pub(crate) fn main(words: &[String]) -> ExitCode {
+pub fn main(words: &[String]) -> ExitCode {
     let outcome = match parse(words) {
         Ok(options) => run(&options).map_err(|stop| match stop {
             Stop::Refused => "Nothing was changed.".to_owned(),

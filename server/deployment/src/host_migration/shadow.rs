@@ -11,8 +11,8 @@ use super::account::Account;
 use super::client::MemberClient;
 use super::process::Process;
 use super::{paths, system};
-use crate::cli::migration::shadow::{EVENTS_VARIABLE, Event};
-use crate::import::shadow_dir::BESIDE_MEMBER;
+use kelson_commands::migration::shadow::{EVENTS_VARIABLE, Event};
+use kelson_member::import::shadow_dir::BESIDE_MEMBER;
 
 /// A running shadow.
 pub(super) struct Shadow {

@@ -6,7 +6,7 @@ use super::account::Account;
 use super::paths;
 use super::process::{GRACE_TIME, Process};
 use super::system::{self, run};
-use crate::cli::deployment::drop_ins::{BLOCK_OF_ETCD, BLOCK_OF_KELSON, UNITS, block_text};
+use crate::drop_ins::{BLOCK_OF_ETCD, BLOCK_OF_KELSON, UNITS, block_text};
 
 pub(super) const KELSON: &str = "kelson";
 

@@ -15,9 +15,9 @@ use std::path::Path;
 use super::invocation::ServerInvocation;
 use super::unit::Unit;
 use super::{paths, system};
-use crate::cli::deployment::setup::env_file::{self, Variables};
-use crate::cli::deployment::setup::settings::{self, Files, Sources};
-use crate::config::flags::releases::Release;
+use crate::setup::env_file::{self, Variables};
+use crate::setup::settings::{self, Files, Sources};
+use kelson_member::config::flags::releases::Release;
 
 const SHELLS: [&str; 3] = ["sh", "bash", "dash"];
 

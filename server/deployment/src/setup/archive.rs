@@ -12,10 +12,10 @@ use super::cluster_env;
 use super::directory::Directory;
 use super::env_file::{Variables, quoted};
 use super::settings::Files;
-use crate::archive::azure::check_sas_token;
-use crate::archive::google::credential_file::{CredentialFile, Kind, PATH_VARIABLE};
-use crate::cli::common::arguments::Arguments;
-use crate::config::archive::{Location, Provider};
+use kelson_commands::common::arguments::Arguments;
+use kelson_member::archive::azure::check_sas_token;
+use kelson_member::archive::google::credential_file::{CredentialFile, Kind, PATH_VARIABLE};
+use kelson_member::config::archive::{Location, Provider};
 
 /// The setting with the public key for which a member encrypts the archive.
 pub(super) const RECIPIENT: &str = "ETCD_ARCHIVE_RECIPIENT";

@@ -16,8 +16,8 @@ use x509_parser::prelude::X509Name;
 use super::certificate::{Certificate, now};
 use super::directory::Directory;
 use super::names::{Address, MemberAddress};
-use crate::base::pem;
-use crate::cli::common::output::say;
+use kelson_commands::common::output::say;
+use kelson_member::base::pem;
 
 const CA_VALIDITY: Duration = Duration::days(3650);
 pub(super) const VALIDITY: Duration = Duration::days(365);

@@ -11,10 +11,10 @@ use time::OffsetDateTime;
 use x509_parser::prelude::{GeneralName, ParsedExtension, X509Certificate};
 
 use super::directory::Directory;
-use crate::base::clock::wall_time;
-use crate::base::key_text::bounded;
-use crate::base::pem;
-use crate::security::tls::common_name_in;
+use kelson_member::base::clock::wall_time;
+use kelson_member::base::key_text::bounded;
+use kelson_member::base::pem;
+use kelson_member::security::tls::common_name_in;
 
 /// Returns the workstation's time, with which the dates of certificates are compared.
 pub(crate) fn now() -> OffsetDateTime {

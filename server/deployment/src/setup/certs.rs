@@ -17,14 +17,14 @@ use super::server_names::{self, ServerNames};
 use super::syntax_error;
 use super::trust_log::Log;
 use super::{contradictions, directory_operand, members, renewal, scripts};
-use crate::base::escape::shell_word;
-use crate::base::key_text::printable;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::output::{CommandError, say};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::output::{CommandError, say};
+use kelson_member::base::escape::shell_word;
+use kelson_member::base::key_text::printable;
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "certs",
     synopsis: "COMMAND DIR",
     summary: "List, renew, issue or revoke the certificates of a cluster.",

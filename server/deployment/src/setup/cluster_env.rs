@@ -9,7 +9,7 @@ use anyhow::anyhow;
 
 use super::directory::Directory;
 use super::env_file;
-use crate::base::escape::shell_word;
+use kelson_member::base::escape::shell_word;
 
 pub(crate) const FILE: &str = "cluster.env";
 

@@ -1,7 +1,7 @@
 //! Files of data keys. A machine keeps every key that it has ever had, because its data or a copy of it may
 //! need any of them.
 
-use crate::base::{encryption, secret};
+use kelson_member::base::{encryption, secret};
 
 /// The file of keys that `kelson init` writes.
 pub(crate) const FILE: &str = "data.keys";
@@ -59,7 +59,7 @@ fn keys_in(contents: &[u8]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::deployment::setup::secrets::new_data_key;
+    use crate::setup::secrets::new_data_key;
 
     #[test]
     fn a_machine_keeps_its_keys_and_encrypts_with_the_directorys_first() {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256, digest};
 
-use crate::base::escape::hex;
+use kelson_member::base::escape::hex;
 
 /// Returns the digest of `bytes`.
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {

@@ -19,12 +19,12 @@ use super::server_names::{self, ServerNames};
 use super::syntax_error;
 use super::trust_log::{self, Change};
 use super::{cluster_env, directory_operand, environment, scripts, secrets};
-use crate::base::escape::shell_word;
-use crate::base::key_text::printable;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
+use kelson_member::base::escape::shell_word;
+use kelson_member::base::key_text::printable;
 
 /// The file with the private key of the archive.
 pub(crate) const ARCHIVE_KEY: &str = "archive.key";
@@ -35,7 +35,7 @@ const HISTORY_NOTE: &str = "The cluster will keep one hour of key history, and c
                             add a setting\nsuch as --set ETCD_AUTO_COMPACTION_RETENTION=24h to the next command.";
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "init",
     synopsis: "DIR NAME=ADDRESS... [flags]",
     summary: "Write the keys, certificates and settings of a secured cluster.",

@@ -18,7 +18,7 @@ use super::names::{Address, MemberAddress};
 use super::server_names;
 use super::settings::{self, UNIT_SETTINGS, delivered_path};
 use super::trust_log::{self, Change};
-use crate::config::urls::Url;
+use kelson_member::config::urls::Url;
 
 /// The files of `kelson init` that no two members share.
 pub(crate) const OWN_FILES: [&str; 4] = ["peer.crt", "server.crt", "peer.key", "server.key"];

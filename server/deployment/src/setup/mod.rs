@@ -15,7 +15,7 @@
 mod archive;
 mod authority;
 pub(crate) mod certificate;
-pub(crate) mod certs;
+pub mod certs;
 pub(crate) mod clients;
 pub(crate) mod cluster_env;
 pub(crate) mod contradictions;
@@ -24,7 +24,7 @@ pub(crate) mod digest;
 pub(crate) mod directory;
 pub(crate) mod env_file;
 pub(crate) mod environment;
-pub(crate) mod init;
+pub mod init;
 pub(crate) mod members;
 pub(crate) mod names;
 pub(crate) mod pull;
@@ -39,8 +39,8 @@ pub(crate) mod trust_log;
 
 use std::path::Path;
 
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::output::CommandError;
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::output::CommandError;
 
 /// Returns the path of the cluster's directory, which is the first operand of `init`, `certs` and `cluster`.
 pub(super) fn directory_operand(arguments: &Arguments) -> &Path {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use anyhow::{Context, anyhow, bail};
 
-use crate::config::urls::Url;
+use kelson_member::config::urls::Url;
 
 /// Longest name, in bytes. Source: the limit of a common name in RFC 5280.
 const NAME_BYTES_MAX: usize = 64;

@@ -16,8 +16,8 @@ use super::directory::{Directory, MEMBER_SETTINGS};
 use super::rotation::Rotation;
 use super::trust_log::{self, Change};
 use super::{contradictions, env_file, environment};
-use crate::base::escape::hex;
-use crate::base::key_text::bounded;
+use kelson_member::base::escape::hex;
+use kelson_member::base::key_text::bounded;
 
 /// The list's name in the cluster's directory, and in each member's.
 pub(crate) const FILE: &str = "client-ca.crl";

@@ -2,7 +2,7 @@
 
 use super::digest::sha256_hex;
 use super::directory::Directory;
-use crate::cli::common::output::say;
+use kelson_commands::common::output::say;
 
 struct Script {
     name: &'static str,

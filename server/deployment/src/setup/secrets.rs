@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::authority::random;
-use crate::base::escape::hex;
+use kelson_member::base::escape::hex;
 
 /// Returns a new key for encryption at rest, as a line of `data.keys` without its end.
 pub(crate) fn new_data_key() -> anyhow::Result<String> {

@@ -10,9 +10,9 @@ use super::directory::Directory;
 use super::environment::PEER_URLS;
 use super::names::Address;
 use super::settings;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
 
 #[rustfmt::skip]
 pub(crate) const FLAG: Flag = Flag::value("tls-san", "", "[MEMBER=]NAME: an additional host name or address \

@@ -11,9 +11,9 @@ use tempfile::NamedTempFile;
 
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, Variables};
-use crate::config::diagnostics::Note;
-use crate::config::flags::merge::Values;
-use crate::config::{Ending, Settings};
+use kelson_member::config::diagnostics::Note;
+use kelson_member::config::flags::merge::Values;
+use kelson_member::config::{Ending, Settings};
 
 /// Where a machine keeps the files of its member's directory.
 pub(crate) const CONFIG_DIRECTORY: &str = "/etc/kelson";

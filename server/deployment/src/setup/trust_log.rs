@@ -12,7 +12,7 @@ use std::fmt;
 
 use super::authority::random;
 use super::directory::Directory;
-use crate::base::escape::hex;
+use kelson_member::base::escape::hex;
 
 /// The file's name.
 pub(crate) const FILE: &str = "trust.log";

@@ -19,19 +19,19 @@ use tokio::time::Instant;
 
 use self::pods::Pod;
 use self::release::Release;
-use crate::api::client::{Access, cause};
-use crate::base::key_text::printable;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::blocking::Blocking;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::{CommandError, print};
-use crate::cli::deployment::setup::syntax_error;
-use crate::config::urls::Url;
+use crate::setup::syntax_error;
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::blocking::Blocking;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::connection;
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::{CommandError, print};
+use kelson_member::api::client::{Access, cause};
+use kelson_member::base::key_text::printable;
+use kelson_member::config::urls::Url;
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "shrink",
     synopsis: "--peer-urls URLS [flags]",
     summary: "Remove members safely, before they are stopped.",

@@ -8,11 +8,11 @@ use anyhow::Context;
 use futures::future::join_all;
 use http::Request;
 
-use crate::api::client::{Access, Dialer};
-use crate::base::runtime::Runtime;
-use crate::cli::diagnosis::status::client::{NoReport, exchange};
-use crate::config::urls::Url;
-use crate::frontend::http::wait::Reason;
+use kelson_commands::diagnosis::status::client::{NoReport, exchange};
+use kelson_member::api::client::{Access, Dialer};
+use kelson_member::base::runtime::Runtime;
+use kelson_member::config::urls::Url;
+use kelson_member::frontend::http::wait::Reason;
 
 /// Time limit of one probe. Source: the chart's `readinessProbe`.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use std::fmt::Display;
 
 use anyhow::anyhow;
 
-use crate::config::urls::Url;
+use kelson_member::config::urls::Url;
 
 /// The chart's variables. Outside the hook, none is set.
 pub(super) struct Release {

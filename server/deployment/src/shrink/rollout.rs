@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::RETRY_PAUSE;
 use super::pods::{Pod, probe, probe_as_client};
-use crate::api::client::Access;
-use crate::cli::common::output::{CommandError, print};
-use crate::config::urls::Url;
+use kelson_commands::common::output::{CommandError, print};
+use kelson_member::api::client::Access;
+use kelson_member::config::urls::Url;
 
 /// Consecutive rounds of probes that must allow the update while a pod is not ready. During an election no
 /// pod is ready, which looks like a cluster that is down.

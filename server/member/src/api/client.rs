@@ -28,11 +28,11 @@ use crate::config::urls::Url;
 use crate::security::tls::peers::PeerTransport;
 
 /// Largest response, in bytes. Source: etcd's client, which accepts all that gRPC can send.
-pub(crate) const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// How to reach a cluster, and as whom. It has no `Debug`, because it can hold a password.
 #[derive(Clone, Default)]
-pub(crate) struct Access {
+pub struct Access {
     /// Never empty.
     pub endpoints: Vec<Url>,
     pub tls: TlsSettings,
@@ -51,7 +51,7 @@ pub(crate) struct Access {
 impl Access {
     /// Returns the logins to try in turn. A byte order mark in a password comes from a file. It is part of
     /// the password only if release 0.3.0 has set that from such a file.
-    pub(crate) fn logins(&self) -> Vec<pb::AuthenticateRequest> {
+    pub fn logins(&self) -> Vec<pb::AuthenticateRequest> {
         let Some((name, password)) = &self.credentials else {
             return Vec::new();
         };
@@ -66,11 +66,11 @@ impl Access {
 
 /// For each URL that is dialed, the host names and addresses of which the server's certificate must have one.
 /// The likeliest comes first. Any other URL is verified by its own host.
-pub(crate) type ServerHosts = BTreeMap<Url, Vec<String>>;
+pub type ServerHosts = BTreeMap<Url, Vec<String>>;
 
 /// Dials as members dial each other, so that it accepts the same keys, chains and Unix sockets.
 #[derive(Clone)]
-pub(crate) struct Dialer {
+pub struct Dialer {
     pub access: Arc<Access>,
     transport: Arc<PeerTransport>,
     server_hosts: Arc<ServerHosts>,
@@ -78,12 +78,12 @@ pub(crate) struct Dialer {
 
 impl Dialer {
     /// Reads the certificates. The handshakes offer HTTP/2, as etcd's client port requires of gRPC.
-    pub(crate) fn for_grpc(access: &Access) -> Result<Self, String> {
+    pub fn for_grpc(access: &Access) -> Result<Self, String> {
         Self::offering(Some(b"h2"), access)
     }
 
     /// Reads the certificates, for requests in HTTP/1.1.
-    pub(crate) fn for_http(access: &Access) -> Result<Self, String> {
+    pub fn for_http(access: &Access) -> Result<Self, String> {
         Self::offering(None, access)
     }
 
@@ -97,7 +97,7 @@ impl Dialer {
     }
 
     /// Sets the names that are verified at URLs which lead to a server indirectly, such as through a tunnel.
-    pub(crate) fn set_server_hosts(&mut self, server_hosts: ServerHosts) {
+    pub fn set_server_hosts(&mut self, server_hosts: ServerHosts) {
         self.server_hosts = Arc::new(server_hosts);
     }
 
@@ -132,7 +132,7 @@ impl Dialer {
     }
 
     /// Opens a connection to `url`.
-    pub(crate) async fn dial(self, url: Url) -> io::Result<impl Read + Write + Send + Unpin + 'static> {
+    pub async fn dial(self, url: Url) -> io::Result<impl Read + Write + Send + Unpin + 'static> {
         let limit = self.access.dial_timeout.unwrap_or(Duration::MAX);
         let connected = tokio::time::timeout(limit, self.connect(&url)).await;
         let late = |_| io::Error::other(format!("no connection within {limit:?}"));
@@ -142,7 +142,7 @@ impl Dialer {
 
     /// Returns a client of the member at `url`. It connects on `runtime` at its first call, and has not
     /// logged in.
-    pub(crate) fn client(&self, runtime: &Handle, url: &Url) -> Client {
+    pub fn client(&self, runtime: &Handle, url: &Url) -> Client {
         let _runtime = runtime.enter();
         let mut endpoint = Endpoint::from_static("http://localhost");
         if let Some((interval, limit)) = self.access.keepalive {
@@ -162,7 +162,7 @@ impl Dialer {
 }
 
 /// A connection to one member.
-pub(crate) struct Client {
+pub struct Client {
     channel: Channel,
     pub url: Url,
     pub access: Arc<Access>,
@@ -171,43 +171,43 @@ pub(crate) struct Client {
 
 impl Client {
     /// Returns the connection, for one of tonic's generated clients.
-    pub(crate) fn channel(&self) -> Channel {
+    pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
     /// Returns a client of the KV service.
-    pub(crate) fn kv(&self) -> KvClient<Channel> {
+    pub fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client of the Lease service.
-    pub(crate) fn lease(&self) -> LeaseClient<Channel> {
+    pub fn lease(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client of the Cluster service.
-    pub(crate) fn cluster(&self) -> ClusterClient<Channel> {
+    pub fn cluster(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client of the Maintenance service.
-    pub(crate) fn maintenance(&self) -> MaintenanceClient<Channel> {
+    pub fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client of the Auth service.
-    pub(crate) fn auth(&self) -> AuthClient<Channel> {
+    pub fn auth(&self) -> AuthClient<Channel> {
         AuthClient::new(self.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns this client with the token of `other`, which has logged in to a member of the same cluster.
-    pub(crate) fn with_token_of(mut self, other: &Self) -> Self {
+    pub fn with_token_of(mut self, other: &Self) -> Self {
         self.token.clone_from(&other.token);
         self
     }
 
     /// Gets a new token, if there is a user.
-    pub(crate) async fn log_in(&mut self) -> Result<(), Status> {
+    pub async fn log_in(&mut self) -> Result<(), Status> {
         let (mut auth, mut result) = (self.auth(), Ok(()));
         for login in self.access.logins() {
             self.token = match self.call(auth.authenticate(login)).await {
@@ -226,7 +226,7 @@ impl Client {
     }
 
     /// Returns `message` with the user's token.
-    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
+    pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -235,24 +235,24 @@ impl Client {
     }
 
     /// Waits for the response of an ordinary call, for at most [`Access::timeout`].
-    pub(crate) async fn call<T>(&self, call: impl Reply<Response<T>>) -> Result<T, Status> {
+    pub async fn call<T>(&self, call: impl Reply<Response<T>>) -> Result<T, Status> {
         Ok(within(self.access.timeout, call).await?.into_inner())
     }
 }
 
 /// A response, or a message of a stream, that is still to come.
-pub(crate) trait Reply<T>: Future<Output = Result<T, Status>> {}
+pub trait Reply<T>: Future<Output = Result<T, Status>> {}
 
 impl<T, F: Future<Output = Result<T, Status>>> Reply<T> for F {}
 
 /// Waits for `reply`, for at most `limit`.
-pub(crate) async fn within<T>(limit: Duration, reply: impl Reply<T>) -> Result<T, Status> {
+pub async fn within<T>(limit: Duration, reply: impl Reply<T>) -> Result<T, Status> {
     let result = tokio::time::timeout(limit, reply).await;
     result.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {limit:?}"))))
 }
 
 /// Returns the innermost cause of a failed call, as printable text.
-pub(crate) fn cause(status: &Status) -> String {
+pub fn cause(status: &Status) -> String {
     let root = std::iter::successors(status.source(), |error| (*error).source()).last();
     printable(&root.map_or_else(|| status.message().to_owned(), ToString::to_string))
 }

@@ -2,7 +2,7 @@
 //! the same API of another cluster.
 
 pub(crate) mod activity;
-pub(crate) mod client;
+pub mod client;
 pub mod router;
 pub mod services;
 pub(crate) mod traces;

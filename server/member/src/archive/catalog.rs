@@ -30,7 +30,7 @@ const SILENCE_MS: u64 = 5 * 60_000;
 
 /// The files of an archive.
 #[derive(Default)]
-pub(crate) struct Catalog {
+pub struct Catalog {
     /// The timelines, ordered by the end time of their last segment.
     pub timelines: Vec<Listing>,
     /// The number of files whose names this release does not recognize, and the first few of those names.
@@ -39,7 +39,7 @@ pub(crate) struct Catalog {
 
 /// The files of one timeline.
 #[derive(Default)]
-pub(crate) struct Listing {
+pub struct Listing {
     pub id: u64,
     /// The segments, ordered by log index.
     pub links: Vec<Link>,
@@ -54,7 +54,7 @@ pub(crate) struct Listing {
 }
 
 /// A segment, and its place in the chain of segments.
-pub(crate) struct Link {
+pub struct Link {
     pub span: Span,
     is_encrypted: bool,
     bytes: u64,
@@ -71,7 +71,7 @@ pub(crate) struct Link {
 
 /// A sequence of consecutive segments in which every point can be restored, and in which the time never steps
 /// back.
-pub(crate) struct Range {
+pub struct Range {
     /// The positions of its segments in [`Listing::links`].
     pub links: Vec<usize>,
     pub first: Boundary,
@@ -86,7 +86,7 @@ pub(crate) struct Range {
 
 impl Catalog {
     /// Lists the files of one `timeline`, or of all timelines, in `bucket`.
-    pub(crate) async fn list(bucket: &dyn Bucket, timeline: Option<u64>) -> io::Result<Self> {
+    pub async fn list(bucket: &dyn Bucket, timeline: Option<u64>) -> io::Result<Self> {
         let directory = timeline.map(name::directory).unwrap_or_default();
         let (mut listing, mut files, mut unknown) = (bucket.list(&directory), Vec::new(), (0, Vec::new()));
         while let Some((name, bytes)) = listing.try_next().await? {
@@ -124,7 +124,7 @@ impl Catalog {
     }
 
     /// Returns the catalog as if the files that match `is_lost` did not exist.
-    pub(crate) fn without(&self, is_lost: impl Fn(&File) -> bool) -> Self {
+    pub fn without(&self, is_lost: impl Fn(&File) -> bool) -> Self {
         Self::of(
             self.timelines
                 .iter()
@@ -135,7 +135,7 @@ impl Catalog {
 }
 
 impl Link {
-    pub(crate) fn file(&self) -> File {
+    pub fn file(&self) -> File {
         File {
             content: Content::Segment(self.span),
             is_encrypted: self.is_encrypted,
@@ -220,7 +220,7 @@ impl Listing {
     }
 
     /// Returns all files of the timeline, with the segments last.
-    pub(crate) fn files(&self) -> impl Iterator<Item = File> {
+    pub fn files(&self) -> impl Iterator<Item = File> {
         let bases = self.bases.iter().map(|(_, file, _)| *file);
         bases
             .chain(self.spares.iter().copied())
@@ -228,7 +228,7 @@ impl Listing {
     }
 
     /// Returns the bases that were taken within the segment at `link`, oldest first.
-    pub(crate) fn bases_in(&self, link: usize) -> impl DoubleEndedIterator<Item = (Base, File)> {
+    pub fn bases_in(&self, link: usize) -> impl DoubleEndedIterator<Item = (Base, File)> {
         let within = self.bases.iter().filter(move |(.., at)| *at == link);
         within.map(|(base, file, _)| (*base, *file))
     }
@@ -249,18 +249,18 @@ impl Listing {
     }
 
     /// Returns the longest sequences of segments without a gap or a fork, as positions in `links`.
-    pub(crate) fn chains(&self) -> Vec<Vec<usize>> {
+    pub fn chains(&self) -> Vec<Vec<usize>> {
         self.group(|_| true, |_, _| true)
     }
 
     /// Returns the end of each segment that no other one continues.
-    pub(crate) fn ends(&self) -> impl Iterator<Item = Boundary> {
+    pub fn ends(&self) -> impl Iterator<Item = Boundary> {
         let last = self.links.iter().filter(|link| link.children == 0);
         last.map(|link| link.span.to)
     }
 
     /// Returns the restorable ranges, ordered by index.
-    pub(crate) fn ranges(&self) -> Vec<Range> {
+    pub fn ranges(&self) -> Vec<Range> {
         let joins = |parent: &Link, link: &Link| {
             parent.span.to.time_ms == link.span.from.time_ms && !parent.is_misdated && !link.is_misdated
         };
@@ -314,7 +314,7 @@ impl Listing {
     }
 
     /// Returns the boundaries on both sides of the gap that precedes the segment at `link`, if one does.
-    pub(crate) fn gap_before(&self, link: usize) -> Option<(Boundary, Boundary)> {
+    pub fn gap_before(&self, link: usize) -> Option<(Boundary, Boundary)> {
         let Link { span, parent, .. } = &self.links[link];
         let mut earlier = self.links[..link].iter().map(|link| link.span.to);
         let before = parent

@@ -34,7 +34,7 @@ pub(super) struct Refused {
 }
 
 /// Whether the text of a failed deletion says that the file is immutable.
-pub(crate) fn is_lock(error: &str) -> bool {
+pub fn is_lock(error: &str) -> bool {
     let error = error.to_lowercase();
     LOCK_WORDS.iter().any(|words| error.contains(words))
 }
@@ -44,7 +44,7 @@ pub(crate) fn is_lock(error: &str) -> bool {
 /// # Errors
 /// The first refusal, once the other files are deleted. Any other failure ends the deletion immediately, so
 /// an outage leaves no base without its segments.
-pub(crate) async fn delete(
+pub async fn delete(
     bucket: &dyn Bucket,
     files: &[File],
     mut progress: impl FnMut(&[File]),

@@ -14,22 +14,22 @@
 //!
 //! `docs/internals/archive-format.md` specifies the files and the protocol.
 
-pub(crate) mod azure;
+pub mod azure;
 pub(crate) mod bucket;
-pub(crate) mod catalog;
-pub(crate) mod client;
-pub(crate) mod deletion;
+pub mod catalog;
+pub mod client;
+pub mod deletion;
 mod directory;
 mod error_text;
-pub(crate) mod google;
+pub mod google;
 pub(crate) mod member;
-pub(crate) mod name;
-pub(crate) mod object_bucket;
-pub(crate) mod reader;
-pub(crate) mod route;
+pub mod name;
+pub mod object_bucket;
+pub mod reader;
+pub mod route;
 mod s3;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-pub(crate) mod time;
+pub mod time;

@@ -23,7 +23,7 @@ const DELETION_FILES_MAX: usize = 1000;
 
 /// A snapshot that was taken within a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Base {
+pub struct Base {
     pub timeline: u64,
     /// The snapshot's position. Its hash is 0.
     pub at: Boundary,
@@ -33,14 +33,14 @@ pub(crate) struct Base {
 
 /// What a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Content {
+pub enum Content {
     Base(Base),
     Segment(Span),
 }
 
 /// A file of an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct File {
+pub struct File {
     pub content: Content,
     pub is_encrypted: bool,
     /// Its size, if it was listed.
@@ -48,12 +48,12 @@ pub(crate) struct File {
 }
 
 /// Returns the directory of a timeline.
-pub(crate) fn directory(timeline: u64) -> String {
+pub fn directory(timeline: u64) -> String {
     format!("{timeline:016x}")
 }
 
 impl Content {
-    pub(crate) fn timeline(&self) -> u64 {
+    pub fn timeline(&self) -> u64 {
         match self {
             Self::Base(base) => base.timeline,
             Self::Segment(span) => span.timeline,
@@ -124,7 +124,7 @@ impl File {
         })
     }
 
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.content.name(self.is_encrypted)
     }
 

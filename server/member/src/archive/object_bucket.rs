@@ -34,7 +34,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 const REFUSALS_MAX: usize = 50;
 
 /// The archive at a [`Location`].
-pub(crate) struct ObjectBucket {
+pub struct ObjectBucket {
     store: Box<dyn ObjectStore>,
     root: Path,
     /// The directory, if the archive is one.
@@ -47,7 +47,7 @@ pub(crate) struct ObjectBucket {
 
 impl ObjectBucket {
     /// Prepares the client, and sends no request. A bucket is configured by its provider's variables.
-    pub(crate) fn open(location: &Location, user: User, spared: Vec<PathBuf>) -> io::Result<Self> {
+    pub fn open(location: &Location, user: User, spared: Vec<PathBuf>) -> io::Result<Self> {
         let (mut traffic, mut ignored_credentials) = (None, None);
         let (store, root, directory): (Box<dyn ObjectStore>, _, _) = match location {
             Location::Bucket {
@@ -84,7 +84,7 @@ impl ObjectBucket {
     }
 
     /// Returns a remark on the credentials in the environment that have no effect, if there are any.
-    pub(crate) fn ignored_credentials(&self) -> Option<&str> {
+    pub fn ignored_credentials(&self) -> Option<&str> {
         self.ignored_credentials.as_deref()
     }
 

@@ -60,7 +60,7 @@ const BASE_REQUESTS: usize = 4;
 
 /// Why an archive could not be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReadError {
+pub enum ReadError {
     /// One file is missing or corrupt, or its content does not match its name. A route that avoids this file
     /// may still work.
     #[error("cannot read {}: {why}", file.name())]
@@ -72,14 +72,14 @@ pub(crate) enum ReadError {
 
 impl ReadError {
     /// Returns the error for a `file` that cannot be used, for the reason `why`.
-    pub(crate) fn of(file: &File, why: impl ToString) -> Self {
+    pub fn of(file: &File, why: impl ToString) -> Self {
         let (file, why) = (Box::new(*file), why.to_string());
         Self::File { file, why }
     }
 }
 
 /// The result of a restore.
-pub(crate) struct Restored {
+pub struct Restored {
     /// The restored keys, leases, alarms, users and roles.
     pub merge: Merge,
     /// The id of the timeline that the state is from, in the form that `--timeline` takes.
@@ -92,7 +92,7 @@ pub(crate) struct Restored {
 }
 
 /// Reads the files of one archive.
-pub(crate) struct Reader {
+pub struct Reader {
     pub bucket: Arc<dyn Bucket>,
     /// The private keys with which encrypted files are decrypted.
     pub identities: Identities,
@@ -106,7 +106,7 @@ impl Reader {
     ///
     /// `progress` is called at the start of each attempt with the total number of bytes to fetch. It returns
     /// a callback, which then receives the number of bytes fetched so far.
-    pub(crate) async fn restore<P: FnMut(u64)>(
+    pub async fn restore<P: FnMut(u64)>(
         &self,
         catalog: &Catalog,
         selector: &str,
@@ -195,7 +195,7 @@ impl Reader {
 
     /// Downloads the base `file`, decrypts and decompresses it, verifies it, and loads the keys that `filter`
     /// selects.
-    pub(crate) async fn base(
+    pub async fn base(
         &self,
         file: &File,
         filter: &KeyFilter,
@@ -241,7 +241,7 @@ impl Reader {
     }
 
     /// Fetches and verifies the segments `files`, several at a time, and yields the records of each in order.
-    pub(crate) fn segments<'a>(
+    pub fn segments<'a>(
         &'a self,
         files: &'a [File],
     ) -> impl Stream<Item = (&'a File, Result<Records, ReadError>)> + 'a {
@@ -265,7 +265,7 @@ impl Reader {
 
     /// Converts a failure to merge `file`. An I/O error comes from the local temporary file; any other error
     /// is blamed on `file`.
-    pub(crate) fn merge_failed(&self, file: &File, error: MergeError) -> ReadError {
+    pub fn merge_failed(&self, file: &File, error: MergeError) -> ReadError {
         match error {
             MergeError::Io(error) => self.scratch_failed(&error),
             error => ReadError::of(file, error),
@@ -273,7 +273,7 @@ impl Reader {
     }
 
     /// Returns the error for a failed operation on a temporary file.
-    pub(crate) fn scratch_failed(&self, error: &io::Error) -> ReadError {
+    pub fn scratch_failed(&self, error: &io::Error) -> ReadError {
         ReadError::Other(format!(
             "cannot use a temporary file in {}: {error}",
             self.scratch.display()

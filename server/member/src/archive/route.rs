@@ -11,7 +11,7 @@ use super::time;
 
 /// The point in time that is to be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Target {
+pub enum Target {
     /// After all changes up to and including this Unix millisecond.
     Time(u64),
     /// Right after the change that made this revision.
@@ -24,7 +24,7 @@ pub(crate) enum Target {
 
 /// The files to read, in order. The first segment is the one within which the base was taken.
 #[derive(Debug)]
-pub(crate) struct Route {
+pub struct Route {
     pub base: File,
     pub segments: Vec<File>,
     /// Where to stop in the last segment. It is never [`Target::Latest`].
@@ -34,7 +34,7 @@ pub(crate) struct Route {
 }
 
 /// Whether `selector`, the value of `--timeline`, selects the range or timeline `id`.
-pub(crate) fn selects(selector: &str, id: &str) -> bool {
+pub fn selects(selector: &str, id: &str) -> bool {
     id.starts_with(selector)
 }
 
@@ -42,7 +42,7 @@ impl Route {
     /// Finds the route to `target` among the ranges that `selector`, the value of `--timeline`, selects. It
     /// fails if no range has the target, or if several do. The error is a message that tells the user what to
     /// do.
-    pub(crate) fn find(catalog: &Catalog, selector: &str, target: Target) -> Result<Self, String> {
+    pub fn find(catalog: &Catalog, selector: &str, target: Target) -> Result<Self, String> {
         let mut selected = Vec::new();
         for listing in &catalog.timelines {
             let ranges = listing
@@ -106,7 +106,7 @@ impl Route {
 /// Another timeline that also covers the target, but cannot restore it because it has no base. The user may
 /// have meant that timeline.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Rival {
+pub struct Rival {
     pub id: String,
     /// The end of its newest segment.
     pub end: Boundary,
@@ -115,7 +115,7 @@ pub(crate) struct Rival {
 impl Route {
     /// Returns the timelines that `selector` selects and that would make `target` ambiguous if they had a
     /// base.
-    pub(crate) fn rivals(&self, catalog: &Catalog, selector: &str, target: Target) -> Vec<Rival> {
+    pub fn rivals(&self, catalog: &Catalog, selector: &str, target: Target) -> Vec<Rival> {
         let has_moment = |Span { from, to, .. }: Span| match target {
             Target::Time(time_ms) => (from.time_ms..to.time_ms).contains(&time_ms),
             Target::Revision(revision) => (from.revision..=to.revision).contains(&revision),
@@ -255,7 +255,7 @@ fn missing_files(listing: &Listing, wanted: u64, of: fn(&Boundary) -> u64) -> Op
 }
 
 /// Describes the gap between two segment boundaries of `timeline`, with the name of the first missing file.
-pub(crate) fn describe_gap(timeline: u64, (before, after): (Boundary, Boundary)) -> String {
+pub fn describe_gap(timeline: u64, (before, after): (Boundary, Boundary)) -> String {
     format!(
         "the changes from {} to {} are missing, beginning with {}/log/{:020}-*",
         time::format(before.time_ms),

@@ -6,7 +6,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::config::archive::parse_period;
 
 /// Formats a time as RFC 3339 in UTC, with milliseconds.
-pub(crate) fn format(time_ms: u64) -> String {
+pub fn format(time_ms: u64) -> String {
     let time = OffsetDateTime::from_unix_timestamp((time_ms / 1000).cast_signed());
     let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
@@ -15,7 +15,7 @@ pub(crate) fn format(time_ms: u64) -> String {
 }
 
 /// Parses an RFC 3339 time, or one that is relative to `now_ms`, such as `10m ago`.
-pub(crate) fn parse(text: &str, now_ms: u64) -> Result<u64, String> {
+pub fn parse(text: &str, now_ms: u64) -> Result<u64, String> {
     let text = text.trim();
     if let Some(period) = text.strip_suffix("ago") {
         let period_ms = u64::try_from(parse_period(period.trim_end())?.as_millis()).unwrap_or(u64::MAX);

@@ -22,7 +22,7 @@ const SYNC_BYTES: usize = 8 * 1024 * 1024;
 
 /// A snapshot that is being written. It blocks. Dropped before [`SnapshotFile::commit`] has succeeded, it
 /// removes its file.
-pub(crate) struct SnapshotFile {
+pub struct SnapshotFile {
     file: File,
     part: PathBuf,
     target: PathBuf,
@@ -34,7 +34,7 @@ pub(crate) struct SnapshotFile {
 impl SnapshotFile {
     /// Starts the file that will be `target`, readable by its owner alone. Replaces an incomplete one, unless
     /// a process is still writing that.
-    pub(crate) fn create(target: &Path) -> Result<Self, Fault> {
+    pub fn create(target: &Path) -> Result<Self, Fault> {
         let mut part = target.as_os_str().to_owned();
         part.push(PART_SUFFIX);
         let part = PathBuf::from(part);
@@ -48,13 +48,13 @@ impl SnapshotFile {
     }
 
     /// Returns the fault for a failed write to this file.
-    pub(crate) fn write_failed(&self, error: io::Error) -> Fault {
+    pub fn write_failed(&self, error: io::Error) -> Fault {
         Fault::io("write", &self.part, error)
     }
 
     /// Makes the file durable, verifies its digest and its rows, and renames it. The file is read twice, and
     /// `progress` receives the bytes read so far.
-    pub(crate) fn commit(mut self, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
+    pub fn commit(mut self, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
         self.sync()
             .map_err(|error| Fault::io("sync", &self.part, error))?;
         let database = Database::open(&ReadOnlyDisk::new(), &self.part)?;
@@ -66,10 +66,7 @@ impl SnapshotFile {
     /// As [`SnapshotFile::commit`], on two threads, for a command that an outage waits for. `read` must read
     /// all rows and leases. The other thread verifies the digest, or compares a file that has no digest with
     /// what was written.
-    pub(crate) fn commit_with<T>(
-        mut self,
-        read: impl FnOnce(&Database) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+    pub fn commit_with<T>(mut self, read: impl FnOnce(&Database) -> Result<T, Fault>) -> Result<T, Fault> {
         self.sync()
             .map_err(|error| Fault::io("sync", &self.part, error))?;
         let database = Database::open(&ReadOnlyDisk::new(), &self.part)?;
@@ -134,7 +131,7 @@ impl SnapshotFile {
 }
 
 /// Reads and thereby validates all leases and rows of `database`. `progress` receives the bytes read so far.
-pub(crate) fn check_rows(database: &Database, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
+pub fn check_rows(database: &Database, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
     database.leases()?;
     let mut changes = database.changes();
     while changes.next_change()?.is_some() {

@@ -5,8 +5,8 @@
 //! `file.rs` writes a snapshot file that is verified before it gets its name, and `space.rs` measures the
 //! free space.
 
-pub(crate) mod file;
+pub mod file;
 pub(crate) mod freshness;
 pub(crate) mod schedule;
-pub(crate) mod space;
+pub mod space;
 pub(crate) mod stream;

@@ -11,7 +11,7 @@ use kelson_storage::error::Fault;
 use crate::config::Config;
 
 /// Returns the bytes that this process can still write to the file system of `path`.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(RealDisk::new().space(path)?.free_bytes)
 }
 

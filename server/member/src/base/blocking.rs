@@ -10,7 +10,7 @@ type Output = Box<dyn Any + Send>;
 /// continues if the future is dropped.
 ///
 /// tokio's task is instantiated several times for each type of work and of output, so both are boxed.
-pub(crate) fn spawn_blocking<T, F>(work: F) -> impl Future<Output = Result<T, JoinError>> + Unpin + use<T, F>
+pub fn spawn_blocking<T, F>(work: F) -> impl Future<Output = Result<T, JoinError>> + Unpin + use<T, F>
 where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,

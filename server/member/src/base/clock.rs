@@ -10,6 +10,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
     clippy::disallowed_methods,
     reason = "logs, backups, JWTs and certificates name dates"
 )]
-pub(crate) fn wall_time() -> Duration {
+pub fn wall_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -15,7 +15,7 @@ use kelson_storage::wal::Wal;
 use super::{key_command, secret};
 
 /// The flags that supply keys, without their dashes.
-pub(crate) const KEY_FLAGS: [&str; 2] = ["encryption-key-file", "encryption-key-command"];
+pub const KEY_FLAGS: [&str; 2] = ["encryption-key-file", "encryption-key-command"];
 
 /// The first line that turns encryption off, while the keys after it still decrypt.
 const PLAINTEXT: &str = "plaintext";
@@ -25,7 +25,7 @@ const TEXT_BYTES_MAX: u64 = 64 * 1024;
 
 /// Where the keys come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum KeySource {
+pub enum KeySource {
     /// There are no keys.
     #[default]
     None,
@@ -36,7 +36,7 @@ pub(crate) enum KeySource {
 
 impl KeySource {
     /// Returns the source that the [`KEY_FLAGS`] name. `flag` returns the value of one, or an empty text.
-    pub(crate) fn of<T: AsRef<str>>(flag: impl Fn(&str) -> T) -> Result<Self, String> {
+    pub fn of<T: AsRef<str>>(flag: impl Fn(&str) -> T) -> Result<Self, String> {
         match KEY_FLAGS.map(flag).each_ref().map(AsRef::as_ref) {
             ["", ""] => Ok(Self::None),
             [path, ""] => Ok(Self::File(path.into())),
@@ -46,7 +46,7 @@ impl KeySource {
     }
 
     /// Reads the keys. It blocks, for as long as a command runs.
-    pub(crate) fn load(&self) -> Result<Keyring, String> {
+    pub fn load(&self) -> Result<Keyring, String> {
         match self {
             Self::None => Ok(Keyring::default()),
             Self::File(path) => {
@@ -79,7 +79,7 @@ fn is_content(line: &str) -> bool {
 }
 
 /// Parses one base64 key per line, newest first. Empty lines and those that start with `#` are skipped.
-pub(crate) fn parse(text: &[u8]) -> Result<Keyring, String> {
+pub fn parse(text: &[u8]) -> Result<Keyring, String> {
     // A rotation puts a new line before the first, with its byte order mark.
     let lines = text
         .split(|byte| *byte == b'\n')
@@ -137,7 +137,7 @@ pub(crate) fn check_keys(keys: &Keyring, database: &Path, wal: &Path) -> Result<
 }
 
 /// Returns `disk` with `keys`, for a tool that reads a member's files.
-pub(crate) fn read_only(disk: ReadOnlyDisk, keys: &Keyring) -> std::sync::Arc<dyn Disk> {
+pub fn read_only(disk: ReadOnlyDisk, keys: &Keyring) -> std::sync::Arc<dyn Disk> {
     EncodedDisk::over(disk, Encoding::new(true, keys.clone()))
 }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::secret;
 
 /// How an age file begins.
-pub(crate) const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+pub const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 
 /// The magic number of the label's frame.
 const LABEL_MAGIC: [u8; 4] = 0x184d_2a5b_u32.to_le_bytes();
@@ -42,7 +42,7 @@ const SAMPLE_BYTES_MAX: usize = 32 * 1024;
 const SAMPLED_CONTENT_BYTES_MIN: usize = 1024 * 1024;
 
 /// Base-2 logarithm of the most memory that a zstd frame may request: 128 MiB, as for the `zstd` program.
-pub(crate) const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 /// The public keys to which files are encrypted. Without any, files are only compressed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -193,11 +193,11 @@ fn label_frame(label: &str) -> Vec<u8> {
 }
 
 /// Why a file that may well be intact cannot be read.
-pub(crate) const NO_MATCHING_KEY: &str = "no key of --identity decrypts it";
+pub const NO_MATCHING_KEY: &str = "no key of --identity decrypts it";
 
 /// The private keys of `--identity`.
 #[derive(Default)]
-pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
+pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl fmt::Debug for Identities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -207,7 +207,7 @@ impl fmt::Debug for Identities {
 
 impl Identities {
     /// Reads a file as `age-keygen` writes it, if there is a `path`.
-    pub(crate) fn load(path: Option<&Path>) -> Result<Self, String> {
+    pub fn load(path: Option<&Path>) -> Result<Self, String> {
         let Some(path) = path else {
             return Ok(Self::default());
         };
@@ -226,7 +226,7 @@ impl Identities {
     }
 
     /// Returns the plaintext of the age file `input`. Reading it fails if the file was changed or truncated.
-    pub(crate) fn decrypt<R: BufRead>(&self, input: R) -> io::Result<impl Read + use<R>> {
+    pub fn decrypt<R: BufRead>(&self, input: R) -> io::Result<impl Read + use<R>> {
         if self.is_empty() {
             return Err(io::Error::other(
                 "it is encrypted; name a file with its private key in --identity",

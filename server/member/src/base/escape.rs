@@ -5,14 +5,14 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 
 /// The ASCII characters that are escaped in the value of a URL's query parameter.
-pub(crate) const QUERY_VALUE_ESCAPES: &AsciiSet = NON_ALPHANUMERIC;
+pub const QUERY_VALUE_ESCAPES: &AsciiSet = NON_ALPHANUMERIC;
 
 /// The ASCII characters that are escaped in a gRPC status message. Source: gRPC's `PROTOCOL-HTTP2.md`.
 pub(crate) const GRPC_MESSAGE_ESCAPES: &AsciiSet = &CONTROLS.add(b'%');
 
 /// Returns `text` as one argument of a command for a POSIX shell. No argument can hold NUL, so NUL is left
 /// out. Ordinary paths, URLs and words such as `a=b,c` get no quotes.
-pub(crate) fn shell_word(text: &str) -> String {
+pub fn shell_word(text: &str) -> String {
     let quote = |text: &str| shlex::try_quote(text).expect("NUL was removed").into_owned();
     let text = text.replace('\0', "");
     // shlex also quotes these characters, which are special only in a command's name or between braces.
@@ -24,12 +24,12 @@ pub(crate) fn shell_word(text: &str) -> String {
 }
 
 /// Returns `bytes` as lowercase hexadecimal digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     HEXLOWER_PERMISSIVE.encode(bytes)
 }
 
 /// Appends `\xNN` to `text` for each of `bytes`.
-pub(crate) fn push_hex_escapes(text: &mut String, bytes: &[u8]) {
+pub fn push_hex_escapes(text: &mut String, bytes: &[u8]) {
     for &byte in bytes {
         text.push_str("\\x");
         HEXLOWER_PERMISSIVE.encode_append(&[byte], text);
@@ -42,7 +42,7 @@ pub(crate) fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns `text` with `%XX` for each byte that is in `escapes` or is not ASCII.
-pub(crate) fn percent_encoded(text: &str, escapes: &'static AsciiSet) -> String {
+pub fn percent_encoded(text: &str, escapes: &'static AsciiSet) -> String {
     utf8_percent_encode(text, escapes).to_string()
 }
 

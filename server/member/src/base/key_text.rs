@@ -9,7 +9,7 @@ use crate::base::escape::{from_hex, push_hex_escapes};
 const SHOWN_BYTES_MAX: usize = 256;
 
 /// Returns `bytes` with `\\` for a backslash, and `\xNN` for each byte that is not printable ASCII.
-pub(crate) fn escape(bytes: &[u8]) -> String {
+pub fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for &byte in bytes {
         match byte {
@@ -22,7 +22,7 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 }
 
 /// Escapes the first 256 bytes. A longer text ends in `\...`, which is no escape sequence.
-pub(crate) fn bounded(bytes: impl AsRef<[u8]>) -> String {
+pub fn bounded(bytes: impl AsRef<[u8]>) -> String {
     let bytes = bytes.as_ref();
     match bytes.split_at_checked(SHOWN_BYTES_MAX) {
         Some((start, [_, ..])) => escape(start) + "\\...",
@@ -33,7 +33,7 @@ pub(crate) fn bounded(bytes: impl AsRef<[u8]>) -> String {
 /// Whether `character` is a letter, mark, number, punctuation, symbol or the ASCII space, as for Go's
 /// `unicode.IsPrint`. Control characters, other spaces and format characters, such as those that reverse the
 /// direction of text, are not.
-pub(crate) fn is_printable(character: char) -> bool {
+pub fn is_printable(character: char) -> bool {
     match character.is_ascii() {
         true => !character.is_ascii_control(),
         // The standard library offers its table only this way. It escapes a combining mark at the start of a
@@ -44,7 +44,7 @@ pub(crate) fn is_printable(character: char) -> bool {
 
 /// Turns the `\xNN` in the result of [`escape`] back into characters, where they are printable UTF-8 beyond
 /// ASCII. [`unescape`] returns the same bytes for both texts.
-pub(crate) fn readable(escaped: &str) -> String {
+pub fn readable(escaped: &str) -> String {
     let (mut text, mut rest) = (String::with_capacity(escaped.len()), escaped);
     while let Some(start) = rest.find('\\') {
         text += &rest[..start];
@@ -64,7 +64,7 @@ pub(crate) fn readable(escaped: &str) -> String {
 }
 
 /// Escapes all that is not printable, so that a server's text cannot control the terminal.
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     escape_unless(is_printable, text)
 }
 
@@ -83,7 +83,7 @@ fn escape_unless(is_kept: fn(char) -> bool, text: &str) -> String {
 
 /// Reverses [`escape`], and also [`slice::escape_ascii`], with which the histories print keys. Other
 /// characters stand for their UTF-8. Returns `None` for an unknown escape sequence.
-pub(crate) fn unescape(text: &str) -> Option<Vec<u8>> {
+pub fn unescape(text: &str) -> Option<Vec<u8>> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
     while let Some(byte) = rest.next() {
         if byte != b'\\' {
@@ -103,7 +103,7 @@ pub(crate) fn unescape(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Describes a request's `key` and `range_end` with bounded texts, such as `key:"a" range_end:"b"`.
-pub(crate) fn range(key: &[u8], range_end: &[u8]) -> String {
+pub fn range(key: &[u8], range_end: &[u8]) -> String {
     let quoted = |bytes| bounded(bytes).replace('"', "\\x22");
     match range_end {
         [] => format!("key:\"{}\"", quoted(key)),

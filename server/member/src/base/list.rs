@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 /// Returns `list` with commas in place of its line breaks, and without its empty lines.
-pub(crate) fn with_commas(list: &str) -> Cow<'_, str> {
+pub fn with_commas(list: &str) -> Cow<'_, str> {
     if !list.contains(['\n', '\r']) {
         return list.into();
     }

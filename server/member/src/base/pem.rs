@@ -22,9 +22,9 @@ const LABEL_BYTES_MAX: usize = 64;
 const CONTENT_LINE_BYTES_MIN: usize = 60;
 
 /// One block of a file.
-pub(crate) struct Block {
+pub struct Block {
     pub(crate) label: String,
-    pub(crate) der: Vec<u8>,
+    pub der: Vec<u8>,
     /// Whether its content is protected by a passphrase.
     pub(crate) is_encrypted: bool,
     /// The line on which it begins, counted from 1.
@@ -33,7 +33,7 @@ pub(crate) struct Block {
 
 /// What a block holds, according to its label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Certificate,
     PrivateKey,
     RevocationList,
@@ -46,13 +46,13 @@ pub(crate) enum Kind {
 /// A place where a file is not PEM.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {cause}")]
-pub(crate) struct Error {
+pub struct Error {
     line: usize,
     cause: String,
 }
 
 impl Block {
-    pub(crate) fn kind(&self) -> Kind {
+    pub fn kind(&self) -> Kind {
         // Go takes any label that ends in these words for a private key, such as `ECDSA PRIVATE KEY`.
         let ends_with = |words: &str| self.label == words || self.label.ends_with(&format!(" {words}"));
         if ends_with("CERTIFICATE") {
@@ -78,7 +78,7 @@ impl Block {
 }
 
 /// Returns all blocks of `file`, or its first error.
-pub(crate) fn read(file: &[u8]) -> Result<Vec<Block>, Error> {
+pub fn read(file: &[u8]) -> Result<Vec<Block>, Error> {
     blocks(file).collect()
 }
 

@@ -6,7 +6,7 @@
 /// How serious every problem of a kind is at least. A single problem can be critical beyond that, such as a
 /// certificate that has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Severity {
+pub enum Severity {
     /// A warning in the report, and advice from the doctor.
     Advice,
     /// A warning in the report, and a fault for the doctor.
@@ -31,7 +31,7 @@ macro_rules! problem_kinds {
     ($($kind:ident: $name:literal, $severity:ident, $remedy:ident $(($text:literal))?;)*) => {
         /// A kind of problem that this release knows.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum ProblemKind {
+        pub enum ProblemKind {
             $($kind,)*
         }
 
@@ -39,14 +39,14 @@ macro_rules! problem_kinds {
             const ALL: &[Self] = &[$(Self::$kind,)*];
 
             /// Returns the label of this kind in the JSON report.
-            pub(crate) fn name(self) -> &'static str {
+            pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => $name,)*
                 }
             }
 
             /// Returns the least severity of a problem of this kind.
-            pub(crate) fn severity(self) -> Severity {
+            pub fn severity(self) -> Severity {
                 match self {
                     $(Self::$kind => Severity::$severity,)*
                 }
@@ -144,7 +144,7 @@ problem_kinds! {
 
 /// The doctor's remedy for a NOSPACE alarm that the quota has raised. It replaces that of
 /// [`ProblemKind::Alarm`].
-pub(crate) const QUOTA_ALARM_REMEDY: &str = "Delete keys and compact; see docs/recovery.md#the-quota-is-used-up. \
+pub const QUOTA_ALARM_REMEDY: &str = "Delete keys and compact; see docs/recovery.md#the-quota-is-used-up. \
     With --compact-near-quota, the leader discards history by itself.";
 
 /// The remedy for a bucket that protects expired files of the archive. It replaces that of
@@ -167,7 +167,7 @@ impl ProblemKind {
     }
 
     /// Returns the remedy that the doctor adds to a problem of this kind.
-    pub(crate) fn doctors_remedy(self) -> Option<&'static str> {
+    pub fn doctors_remedy(self) -> Option<&'static str> {
         match self.remedy() {
             Remedy::OfDoctor(text) => Some(text),
             Remedy::Reported(_) | Remedy::ByCase => None,
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn the_manual_lists_exactly_the_kinds_of_problem() {
         let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/status.md")).unwrap();
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/status.md")).unwrap();
         let tables = page.split("\n\n").filter(|block| block.starts_with("| `kind` |"));
         let rows = tables.flat_map(|table| table.lines().skip(2));
         let first_cells = rows.map(|row| row.split('|').nth(1).unwrap());

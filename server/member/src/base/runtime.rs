@@ -5,10 +5,10 @@ use std::ops::Deref;
 /// A single-threaded runtime that may be dropped anywhere, also while a name lookup blocks one of its
 /// threads.
 #[derive(Debug)]
-pub(crate) struct Runtime(Option<tokio::runtime::Runtime>);
+pub struct Runtime(Option<tokio::runtime::Runtime>);
 
 impl Runtime {
-    pub(crate) fn new() -> Result<Self, String> {
+    pub fn new() -> Result<Self, String> {
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => Ok(runtime.into()),
             Err(error) => Err(format!("cannot start the runtime: {error}")),

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use kelson_storage::encoding::KEY_BYTES;
 
 /// The byte order mark, with which editors on Windows begin a file.
-pub(crate) const BOM: &str = "\u{feff}";
+pub const BOM: &str = "\u{feff}";
 
 /// Returns the contents of `path`, which the flag called `flag` names, as [`contents`] does. Errors name
 /// both.
@@ -37,7 +37,7 @@ pub(crate) fn contents(bytes: &[u8], bytes_max: u64) -> Result<Vec<u8>, String> 
 }
 
 /// Returns a password without what a file adds to it: a byte order mark and final line breaks.
-pub(crate) fn bare(text: &str) -> &str {
+pub fn bare(text: &str) -> &str {
     text.strip_prefix(BOM)
         .unwrap_or(text)
         .trim_end_matches(['\r', '\n'])
@@ -45,7 +45,7 @@ pub(crate) fn bare(text: &str) -> &str {
 
 /// Fails if `flag` takes the path of a key or a password, and `value` names no file and may be that secret
 /// itself.
-pub(crate) fn check_path(flag: &str, value: &str) -> Result<(), String> {
+pub fn check_path(flag: &str, value: &str) -> Result<(), String> {
     let secret = match flag.strip_suffix("-file").unwrap_or(flag) {
         "auth-root-password" if !value.is_empty() => "password",
         "auth-token" => {

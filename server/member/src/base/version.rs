@@ -21,10 +21,10 @@ pub const KELSON_COMMIT: &str = env!("KELSON_COMMIT");
 pub(crate) const KELSON_BUILD: &str = env!("KELSON_BUILD");
 
 /// A build that is too slow for production.
-pub(crate) const UNOPTIMIZED_BUILD: &str = "unoptimized build";
+pub const UNOPTIMIZED_BUILD: &str = "unoptimized build";
 
 /// A build with cargo's release profile, or one that inherits from it.
-pub(crate) const RELEASE_BUILD: &str = "release build";
+pub const RELEASE_BUILD: &str = "release build";
 
 /// A release build with profile-guided optimization.
-pub(crate) const TUNED_BUILD: &str = "tuned build";
+pub const TUNED_BUILD: &str = "tuned build";

@@ -14,7 +14,7 @@ const QUEUED_BUFFERS_MAX: usize = 16;
 ///
 /// # Errors
 /// The first error of `output`. The writes of `produce` then fail too, but without that cause.
-pub(crate) fn write_behind<T>(
+pub fn write_behind<T>(
     output: &mut (dyn Write + Send),
     produce: impl FnOnce(&mut dyn Write) -> T,
 ) -> io::Result<T> {

@@ -93,7 +93,7 @@ pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
 
 /// The kind of service that has a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Provider {
+pub enum Provider {
     /// Amazon S3, or any server with its API.
     S3,
     /// Azure Blob Storage, which calls a bucket a container.
@@ -115,7 +115,7 @@ impl Provider {
     }
 
     /// Returns what the names of the variables begin with that configure its client.
-    pub(crate) fn variable_prefix(self) -> &'static str {
+    pub fn variable_prefix(self) -> &'static str {
         match self {
             Self::S3 => "AWS_",
             Self::Azure => "AZURE_",
@@ -170,7 +170,7 @@ impl Provider {
 
 /// Where an archive is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Location {
+pub enum Location {
     /// A path in a bucket, without a slash at either end. It may be empty.
     Bucket {
         provider: Provider,
@@ -184,7 +184,7 @@ pub(crate) enum Location {
 impl Location {
     /// Parses `s3://bucket/path`, `az://container/path`, `gs://bucket/path` or `file:///path`. The path is
     /// taken literally. The error never quotes the URL, because it may have credentials.
-    pub(crate) fn parse(url: &str) -> Result<Self, String> {
+    pub fn parse(url: &str) -> Result<Self, String> {
         let refuse = |why: &str| Err(why.to_owned());
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -220,7 +220,7 @@ impl Location {
     }
 
     /// Returns the provider of its bucket; `None` for a directory.
-    pub(crate) fn provider(&self) -> Option<Provider> {
+    pub fn provider(&self) -> Option<Provider> {
         match self {
             Self::Bucket { provider, .. } => Some(*provider),
             Self::Directory(_) => None,

@@ -10,7 +10,7 @@ const SHELL_COMMAND: &str = "ETCD_ENCRYPTION_KEY_COMMAND";
 
 /// Logs a warning for each such variable in `environment` that a member reads. It omits the value, which may
 /// be a secret.
-pub(crate) fn warn(environment: &[(String, String)]) {
+pub fn warn(environment: &[(String, String)]) {
     for (name, _) in environment
         .iter()
         .filter(|(name, value)| has_comment(name, value))

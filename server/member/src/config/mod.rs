@@ -7,7 +7,7 @@
 //! No flag is ignored silently: each is served, accepted without effect and logged, or refused at startup.
 //! `docs/flags.md` is the reference for operators.
 
-pub(crate) mod archive;
+pub mod archive;
 pub mod auth;
 pub mod bootstrap;
 pub mod diagnostics;
@@ -16,7 +16,7 @@ pub mod feature_gates;
 pub mod flags;
 pub mod http;
 pub mod ids;
-pub(crate) mod inline_comments;
+pub mod inline_comments;
 mod log;
 pub(crate) mod prefix_rules;
 pub(crate) mod self_add;

@@ -14,7 +14,7 @@ const SEEDS_MAX: usize = 64;
 
 /// The settings of a member with `--self-add`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct SelfAdd {
+pub struct SelfAdd {
     /// `--self-add-instance`; may be empty.
     pub instance: String,
     /// `--self-add-rejoin-delay`; `None` if a removed instance stays out.

@@ -30,26 +30,26 @@ const TOKEN_BYTES_MAX: usize = 256;
 pub struct Settings {
     /// The settings that release 0.2.0 has.
     pub config: Config,
-    pub(crate) later: LaterSettings,
+    pub later: LaterSettings,
     /// The command line without the program's name and without credentials.
-    pub(crate) arguments: Vec<String>,
+    pub arguments: Vec<String>,
 }
 
 /// The settings added after release 0.2.0. A new setting is a field here, which [`LaterSettings::of`] reads.
 ///
 /// The default of each field's type must be the default of its flag.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct LaterSettings {
+pub struct LaterSettings {
     pub(crate) leases: LeaseSettings,
     /// `--shadow-dir`: the copy from which an adoption starts.
-    pub(crate) shadow_dir: Option<PathBuf>,
-    pub(crate) storage: StorageSettings,
+    pub shadow_dir: Option<PathBuf>,
+    pub storage: StorageSettings,
     pub(crate) archive: ArchiveSettings,
     pub(crate) quotas: QuotaSettings,
     /// `--leader-priority` or `--witness`.
     pub(crate) leader_priority: LeaderPriority,
     /// `--replica`.
-    pub(crate) has_replica_flag: bool,
+    pub has_replica_flag: bool,
     /// `--fairness=false`.
     pub(crate) is_fairness_off: bool,
     /// `--client-failover=false`.
@@ -57,7 +57,7 @@ pub(crate) struct LaterSettings {
     /// `--client-failover-all-watches=false`, which `--client-failover=false` implies.
     pub(crate) keeps_plain_watches: bool,
     pub(crate) discovery: Option<Discovery>,
-    pub(crate) self_add: Option<SelfAdd>,
+    pub self_add: Option<SelfAdd>,
     /// `--restored`.
     pub(crate) restored: Option<String>,
     pub(crate) traces: Option<TraceSettings>,
@@ -65,7 +65,7 @@ pub(crate) struct LaterSettings {
     pub(crate) root_password_file: Option<PathBuf>,
     /// Whether the member belongs to an embedded cluster, such as that of `kelson dev`, which deletes its
     /// data. No flag sets it.
-    pub(crate) is_throwaway: bool,
+    pub is_throwaway: bool,
 }
 
 impl LaterSettings {
@@ -120,11 +120,11 @@ impl LaterSettings {
 
 /// How the member stores its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StorageSettings {
+pub struct StorageSettings {
     /// `--compression`.
     pub(crate) compresses: bool,
     /// `--encryption-key-file` or `--encryption-key-command`.
-    pub(crate) keys: KeySource,
+    pub keys: KeySource,
 }
 
 impl Default for StorageSettings {

@@ -40,7 +40,7 @@ pub struct TlsSettings {
 
 impl TlsSettings {
     /// Whether a client was given any TLS setting, which makes TLS the default for its endpoints.
-    pub(crate) fn is_set_for_dialing(&self) -> bool {
+    pub fn is_set_for_dialing(&self) -> bool {
         self.key_pair.is_some() || self.trusted_ca_file.is_some() || self.self_signed
     }
 }

@@ -66,7 +66,7 @@ impl Url {
     }
 
     /// Reads an endpoint as etcd's client does: a URL, or `host:port`, which has TLS if `is_secure`.
-    pub(crate) fn of_endpoint(endpoint: &str, is_secure: bool) -> Result<Self, String> {
+    pub fn of_endpoint(endpoint: &str, is_secure: bool) -> Result<Self, String> {
         let endpoint = endpoint.trim();
         if endpoint.contains("://") || endpoint.starts_with("unix:") || endpoint.starts_with("unixs:") {
             return Self::parse(endpoint);
@@ -126,7 +126,7 @@ impl Url {
 
     /// As [`Self::host`], without the zone of an IPv6 address such as `fe80::1%25eth0`. A certificate names
     /// no zone.
-    pub(crate) fn host_without_zone(&self) -> &str {
+    pub fn host_without_zone(&self) -> &str {
         match self.host().split_once('%') {
             Some((address, _)) if address.parse::<Ipv6Addr>().is_ok() => address,
             _ => self.host(),
@@ -171,7 +171,7 @@ impl Url {
     }
 
     /// Where a listener for this URL binds.
-    pub(crate) fn listen_address(&self) -> Result<Address, String> {
+    pub fn listen_address(&self) -> Result<Address, String> {
         match self.authority() {
             _ if self.is_tcp() => self.bind_address().map(Address::Tcp),
             "" => Err(format!("expected a path in URL for binding ({self})")),

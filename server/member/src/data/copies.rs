@@ -17,10 +17,10 @@ pub(crate) fn is_copy(name: &OsStr) -> bool {
 }
 
 /// The directories of one member's files.
-pub(crate) struct MemberFiles {
+pub struct MemberFiles {
     /// `member` in a data directory, or a copy of it.
-    pub(crate) member: PathBuf,
-    pub(crate) wal: PathBuf,
+    pub member: PathBuf,
+    pub wal: PathBuf,
 }
 
 impl MemberFiles {
@@ -28,7 +28,7 @@ impl MemberFiles {
     ///
     /// `path` is a data directory, or a copy such as `member.replaced`. For a copy, `wal_dir` may be the
     /// member's own WAL directory, in which the copy's log is kept under the same suffix.
-    pub(crate) fn find(path: &Path, wal_dir: Option<&Path>) -> Self {
+    pub fn find(path: &Path, wal_dir: Option<&Path>) -> Self {
         let is_kept = !path.join("member").exists() && path.join("snap").join("db").exists();
         let member = if is_kept {
             path.to_owned()
@@ -46,7 +46,7 @@ impl MemberFiles {
         Self { member, wal }
     }
 
-    pub(crate) fn database(&self) -> PathBuf {
+    pub fn database(&self) -> PathBuf {
         self.member.join("snap").join("db")
     }
 }

@@ -37,7 +37,7 @@ const IDENTITY_BYTES_MAX: u64 = 4096;
 const BBOLT_MAGIC: [u8; 4] = [0xed, 0xda, 0x0c, 0xed];
 const BBOLT_MAGIC_AT: [usize; 2] = [16, 4096 + 16];
 /// Bytes at the start of a file that identify its format.
-pub(crate) const HEAD_BYTES: u64 = 8192;
+pub const HEAD_BYTES: u64 = 8192;
 /// What etcd and we put directly into a data directory.
 const KNOWN_ENTRIES: [&str; 3] = ["member", "proxy", "fixtures"];
 /// Where the data of a removed member is kept once a successor uses the directory.
@@ -45,7 +45,7 @@ const REMOVED: &str = "member.removed";
 /// Where an old copy is kept once its member has been replaced.
 const OUTDATED: &str = "member.outdated";
 /// The file in `member` and in the WAL directory that ties the two together.
-pub(crate) const WAL_ID: &str = "wal-id";
+pub const WAL_ID: &str = "wal-id";
 /// The file in `member` that lists the scheduled backups of this directory's data.
 pub(crate) const BACKUP_CATALOG: &str = "backups.json";
 /// The mode nobody needs to worry about.
@@ -269,7 +269,7 @@ pub(crate) fn write_wal_id(disk: &RealDisk, member: &Path, wal: &Path) -> std::i
 }
 
 /// Refuses a log in `wal` that was not created together with the database in `member`.
-pub(crate) fn check_wal_id(member: &Path, wal: &Path) -> Result<(), String> {
+pub fn check_wal_id(member: &Path, wal: &Path) -> Result<(), String> {
     let read = |directory: &Path| {
         let (path, mut id) = (directory.join(WAL_ID), Vec::new());
         match fs::File::open(&path).and_then(|file| file.take(IDENTITY_BYTES_MAX).read_to_end(&mut id)) {
@@ -414,7 +414,7 @@ fn refuse_etcd(database: &Path, wal: &Path) -> Result<(), String> {
 }
 
 /// Whether `path` starts like a bbolt database. A missing file does not.
-pub(crate) fn is_bbolt(path: &Path) -> std::io::Result<bool> {
+pub fn is_bbolt(path: &Path) -> std::io::Result<bool> {
     let file = match fs::File::open(path) {
         Err(error) if is_absent(&error) => return Ok(false),
         opened => opened?,
@@ -425,7 +425,7 @@ pub(crate) fn is_bbolt(path: &Path) -> std::io::Result<bool> {
 }
 
 /// Whether `head`, the first [`HEAD_BYTES`] of a file, is that of a bbolt database.
-pub(crate) fn starts_like_bbolt(head: &[u8]) -> bool {
+pub fn starts_like_bbolt(head: &[u8]) -> bool {
     BBOLT_MAGIC_AT
         .iter()
         .any(|at| head.get(*at..).is_some_and(|rest| rest.starts_with(&BBOLT_MAGIC)))
@@ -458,7 +458,7 @@ pub fn identity_in(data_dir: &Path) -> Result<Option<Identity>, String> {
 }
 
 /// As [`identity_in`], for the directory `member` or a copy of it.
-pub(crate) fn identity_of(member: &Path) -> Result<Option<Identity>, String> {
+pub fn identity_of(member: &Path) -> Result<Option<Identity>, String> {
     let recorded = read_identity(&member.join("identity"))?;
     Ok(recorded.map(|(recorded, _)| recorded.identity))
 }

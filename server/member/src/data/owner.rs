@@ -15,13 +15,13 @@ const ALL_ACCESS: u32 = 0o7;
 /// Makes this process, if it is root, create all paths for the owner of the member in `data_dir`. The member
 /// can be etcd's, or one that was set aside. Without a member, the directory's owner counts only if the
 /// directory is private, like that of a service.
-pub(crate) fn follow_member(data_dir: &Path) {
+pub fn follow_member(data_dir: &Path) {
     follow(data_dir, ENTER);
 }
 
 /// As [`follow_member`], for a restore. Root usually restores for a service, so the directory's owner counts
 /// unless root can write there without its capabilities, as in a container's new volume.
-pub(crate) fn follow_restored_member(data_dir: &Path) {
+pub fn follow_restored_member(data_dir: &Path) {
     follow(data_dir, ALL_ACCESS);
 }
 

@@ -4,4 +4,4 @@ pub mod gateway;
 pub mod http;
 pub mod metrics;
 pub mod net;
-pub(crate) mod status_page;
+pub mod status_page;

@@ -10,13 +10,13 @@
 //! `replay.rs` applies etcd's log entries, which `request.rs` decodes. `kelson shadow` uses it too, and
 //! leaves its store in a directory (`shadow_dir.rs`) from which an adoption can start.
 
-pub(crate) mod adoption;
+pub mod adoption;
 mod exchange;
-pub(crate) mod leave;
-pub(crate) mod replay;
+pub mod leave;
+pub mod replay;
 mod request;
-pub(crate) mod restore;
-pub(crate) mod shadow_dir;
+pub mod restore;
+pub mod shadow_dir;
 mod staging;
 mod stopped;
 

@@ -16,7 +16,7 @@ use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{Checkpointer, ContentDigest, Store, StoreOptions, StoreReader};
 use tracing::warn;
 
-pub(crate) use super::request::Doubt;
+pub use super::request::Doubt;
 use super::request::request_of;
 
 /// Size of the caches, and most bytes of rows that wait to be written.
@@ -35,13 +35,13 @@ pub(crate) fn is_before_3_6(header: &Header) -> bool {
 }
 
 /// A store at some entry of etcd's log. It has no members.
-pub(crate) struct Replay {
+pub struct Replay {
     store: Store,
     checkpointer: Checkpointer,
     /// Reads the store.
-    pub(crate) reader: StoreReader,
+    pub reader: StoreReader,
     /// The newest digest, from which the next one continues.
-    pub(crate) digest: Option<ContentDigest>,
+    pub digest: Option<ContentDigest>,
     /// A lease gets at least this many seconds, as in etcd.
     lease_ttl_min: i64,
     has_background_work: bool,
@@ -50,7 +50,7 @@ pub(crate) struct Replay {
 impl Replay {
     /// Creates the store at `path` from `source`, which is at `position`, and reports the bytes read to
     /// `progress`.
-    pub(crate) fn import(
+    pub fn import(
         source: &Database,
         position: LogPosition,
         path: &Path,
@@ -69,7 +69,7 @@ impl Replay {
     }
 
     /// Opens the store at `path`.
-    pub(crate) fn open(path: &Path, lease_ttl_min: i64) -> Result<Self, Fault> {
+    pub fn open(path: &Path, lease_ttl_min: i64) -> Result<Self, Fault> {
         let options = StoreOptions {
             database: path.to_owned(),
             cache: CacheBudget::of(CACHE_BYTES as u64),
@@ -89,13 +89,13 @@ impl Replay {
     }
 
     /// Returns the index of the last entry that the store reflects.
-    pub(crate) fn index(&self) -> u64 {
+    pub fn index(&self) -> u64 {
         self.store.applied().map_or(0, |at| at.index)
     }
 
     /// Returns the command that has the effect of the next entry; `None` if it has none on keys, leases,
     /// alarms and auth.
-    pub(crate) fn command_of(&self, payload: Payload, is_before_3_6: bool) -> Result<Option<Command>, Doubt> {
+    pub fn command_of(&self, payload: Payload, is_before_3_6: bool) -> Result<Option<Command>, Doubt> {
         let Payload::Request(request) = payload else {
             return Ok(None);
         };
@@ -109,7 +109,7 @@ impl Replay {
     }
 
     /// Applies the result of [`Replay::command_of`] as the entry at `position`.
-    pub(crate) fn apply(&mut self, position: LogPosition, command: Option<Command>) -> Result<(), Fault> {
+    pub fn apply(&mut self, position: LogPosition, command: Option<Command>) -> Result<(), Fault> {
         let follows = |at: LogPosition| position.index == at.index + 1 && position.term >= at.term;
         if !self.store.applied().is_some_and(follows) {
             let what = format!("entry {position} does not follow the copy of etcd's data");
@@ -139,7 +139,7 @@ impl Replay {
     }
 
     /// Deletes one batch of compacted rows. Returns whether more remain.
-    pub(crate) fn work(&mut self) -> Result<bool, Fault> {
+    pub fn work(&mut self) -> Result<bool, Fault> {
         if self.has_background_work {
             self.has_background_work = self.checkpointer.step(false)?.compaction_pending;
         }
@@ -147,12 +147,12 @@ impl Replay {
     }
 
     /// Brings the digest up to date, and returns it.
-    pub(crate) fn update_digest(&mut self) -> Result<ContentDigest, Fault> {
+    pub fn update_digest(&mut self) -> Result<ContentDigest, Fault> {
         Ok(*self.digest.insert(self.store.content_digest(self.digest)?))
     }
 
     /// Makes the store durable, with an index file that lets it open quickly.
-    pub(crate) fn checkpoint(&mut self) -> Result<(), Fault> {
+    pub fn checkpoint(&mut self) -> Result<(), Fault> {
         // This step alone makes the data durable. The rest of the function only shortens the next opening.
         let age = self.checkpointer.step(true)?.index_file;
         let needs_index_file = age.void || age.behind > INDEX_FILE_LAG_ROWS + age.keys / 10;

@@ -117,7 +117,7 @@ pub(super) struct Logged {
 /// Why the log does not tell what etcd has done with an entry. The text completes the sentence "the entry
 /// ...".
 #[derive(Debug)]
-pub(crate) enum Doubt {
+pub enum Doubt {
     /// If it had any effect, it changed keys, so a comparison of the events shows that.
     Keys(&'static str),
     /// Likewise, for a transaction that only older releases permit. It has the command for those.
@@ -127,7 +127,7 @@ pub(crate) enum Doubt {
 }
 
 impl Doubt {
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         match self {
             Self::Keys(text) => text,
             Self::Txn(_) => "is a transaction that only some releases of etcd permit",

@@ -21,7 +21,7 @@ const REPLACED: &str = "replaced";
 
 /// A restore that has claimed its target directories. Dropped before [`Restore::run`] has succeeded, it
 /// removes what it has created.
-pub(crate) struct Restore {
+pub struct Restore {
     staging: Staging,
     /// The directories that did not exist before, innermost first.
     created: Vec<PathBuf>,
@@ -34,7 +34,7 @@ pub(crate) struct Restore {
 impl Restore {
     /// Creates and locks the target directories. If `replaces` is set, they may hold a stopped member.
     /// Otherwise they must be empty, apart from the files of an interrupted restore, which are removed.
-    pub(crate) fn claim(
+    pub fn claim(
         data_dir: &Path,
         wal_dir: Option<&Path>,
         encoding: Encoding,
@@ -69,14 +69,14 @@ impl Restore {
     }
 
     /// Returns a directory for temporary files, on the file system of the data directory.
-    pub(crate) fn scratch(&self) -> &Path {
+    pub fn scratch(&self) -> &Path {
         &self.staging.member
     }
 
     /// Imports `source` for this member of `cluster`, and reports the bytes read so far to `progress`. If
     /// `verifies` is set, the digest is checked concurrently, and before anything is installed. Also returns
     /// the directory that keeps the files of a replaced member.
-    pub(crate) fn run(
+    pub fn run(
         mut self,
         source: &Database,
         cluster: &Bootstrap,

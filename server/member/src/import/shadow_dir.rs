@@ -22,13 +22,13 @@ use super::{exists, unusable};
 
 /// The only place within etcd's data directory that a shadow may use. If the data has a disk of its own, the
 /// adoption can rename the copy from nowhere else.
-pub(crate) const BESIDE_MEMBER: &str = "shadow.copy";
+pub const BESIDE_MEMBER: &str = "shadow.copy";
 
 const FORMAT_VERSION: u32 = 1;
 
 /// What is known about a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct State {
+pub struct State {
     version: u32,
     /// The ids of the etcd cluster and of the member.
     pub ids: (u64, u64),
@@ -50,7 +50,7 @@ pub(crate) struct State {
 
 /// The identity of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Anchor {
+pub struct Anchor {
     pub index: u64,
     pub term: u64,
     /// Each request has a unique id, so this differs between two histories.
@@ -60,7 +60,7 @@ pub(crate) struct Anchor {
 impl Anchor {
     /// Returns the identity of the entry at `position`, if it is a request. Other entries repeat in another
     /// history.
-    pub(crate) fn of(LogPosition { term, index }: LogPosition, payload: &Payload) -> Option<Self> {
+    pub fn of(LogPosition { term, index }: LogPosition, payload: &Payload) -> Option<Self> {
         match payload {
             Payload::Request(bytes) if !bytes.is_empty() => Some(Self {
                 index,
@@ -72,7 +72,7 @@ impl Anchor {
     }
 
     /// Whether a log whose last request is this one can have `payload` at `position`, which is not before it.
-    pub(crate) fn admits(self, position: LogPosition, payload: &Payload) -> bool {
+    pub fn admits(self, position: LogPosition, payload: &Payload) -> bool {
         Self::of(position, payload) == (position.index == self.index).then_some(self)
     }
 }
@@ -88,7 +88,7 @@ fn checksum(bytes: &[u8]) -> u64 {
 
 impl State {
     /// Returns the state of a new copy of the member with these `ids`.
-    pub(crate) fn new(ids: (u64, u64)) -> Self {
+    pub fn new(ids: (u64, u64)) -> Self {
         Self {
             version: FORMAT_VERSION,
             ids,
@@ -96,17 +96,17 @@ impl State {
         }
     }
 
-    pub(crate) fn digest(&self) -> Option<ContentDigest> {
+    pub fn digest(&self) -> Option<ContentDigest> {
         self.digest
             .map(|(compacted, revision, sum)| ContentDigest::new(compacted, revision, sum))
     }
 
-    pub(crate) fn set_digest(&mut self, digest: ContentDigest) {
+    pub fn set_digest(&mut self, digest: ContentDigest) {
         self.digest = Some((digest.compacted, digest.revision, digest.sum));
     }
 
     /// Returns why the copy cannot stand in for the data of the member with these `ids`.
-    pub(crate) fn objection(&self, ids: (u64, u64)) -> Option<String> {
+    pub fn objection(&self, ids: (u64, u64)) -> Option<String> {
         let (cluster, member) = self.ids;
         if self.ids != ids {
             return Some(format!(
@@ -136,14 +136,14 @@ impl State {
 }
 
 /// The paths of a shadow's directory.
-pub(crate) struct ShadowDir {
+pub struct ShadowDir {
     path: PathBuf,
     state: SmallFile,
 }
 
 impl ShadowDir {
     /// Computes the paths. Nothing is created.
-    pub(crate) fn new(path: &Path) -> Self {
+    pub fn new(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
             state: SmallFile::new(Arc::new(RealDisk::new()), path.join("state")),
@@ -152,7 +152,7 @@ impl ShadowDir {
 
     /// Locks the directory against shadows and adoptions until the file is closed. Returns `None` if one has
     /// it.
-    pub(crate) fn try_lock(&self) -> Result<Option<File>, Fault> {
+    pub fn try_lock(&self) -> Result<Option<File>, Fault> {
         let directory = File::open(&self.path).map_err(|error| Fault::io("open", &self.path, error))?;
         match directory.try_lock() {
             Ok(()) => Ok(Some(directory)),
@@ -162,7 +162,7 @@ impl ShadowDir {
     }
 
     /// Creates the directory, unless it overlaps one of `others` or holds what no shadow wrote.
-    pub(crate) fn create(&self, others: &[&Path]) -> Result<(), Fault> {
+    pub fn create(&self, others: &[&Path]) -> Result<(), Fault> {
         let own = super::staging::resolve(&self.path)?;
         for other in others {
             let other = super::staging::resolve(other)?;
@@ -193,17 +193,17 @@ impl ShadowDir {
     }
 
     /// The store's database.
-    pub(crate) fn database(&self) -> PathBuf {
+    pub fn database(&self) -> PathBuf {
         self.store().join("db")
     }
 
     /// Where etcd's snapshot is kept while it is converted.
-    pub(crate) fn download(&self) -> PathBuf {
+    pub fn download(&self) -> PathBuf {
         self.path.join("etcd.snapshot")
     }
 
     /// Returns the state; `None` if there is no copy.
-    pub(crate) fn read(&self) -> Result<Option<State>, Fault> {
+    pub fn read(&self) -> Result<Option<State>, Fault> {
         let corrupt = || Fault::damaged(self.state.path(), 0, "it is corrupt, or of a later release");
         self.state
             .read()?
@@ -212,17 +212,17 @@ impl ShadowDir {
     }
 
     /// Replaces the state durably. The store must be durable up to all that it says.
-    pub(crate) fn write(&self, state: &State) -> Result<(), Fault> {
+    pub fn write(&self, state: &State) -> Result<(), Fault> {
         self.state.replace(state.encode().as_bytes())
     }
 
     /// Durably marks the store as no longer a copy.
-    pub(crate) fn give_up(&self) -> Result<(), Fault> {
+    pub fn give_up(&self) -> Result<(), Fault> {
         self.state.remove()
     }
 
     /// Deletes the copy, and leaves an empty directory for the next.
-    pub(crate) fn clear(&self) -> Result<(), Fault> {
+    pub fn clear(&self) -> Result<(), Fault> {
         self.give_up()?;
         if exists(&self.store())? {
             fs::remove_dir_all(self.store()).map_err(|error| Fault::io("remove", &self.store(), error))?;
@@ -231,7 +231,7 @@ impl ShadowDir {
     }
 
     /// Returns the value for [`State::seal`]. Any write to the database changes it.
-    pub(crate) fn seal(&self) -> Result<[u64; 4], Fault> {
+    pub fn seal(&self) -> Result<[u64; 4], Fault> {
         let file =
             fs::metadata(self.database()).map_err(|error| Fault::io("look up", &self.database(), error))?;
         Ok([
@@ -247,7 +247,7 @@ impl ShadowDir {
 mod tests {
     use super::*;
 
-    const VERSION_1: &str = include_str!("../../tests/released/level-3/shadow-state");
+    const VERSION_1: &str = include_str!("../../../tests/released/level-3/shadow-state");
 
     #[test]
     fn version_1_is_read_and_every_changed_bit_is_noticed() {

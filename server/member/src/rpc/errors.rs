@@ -332,7 +332,6 @@ impl From<Rejected> for ClientError {
                 Self::other(Code::FailedPrecondition, format!("etcdserver: {rejected}"))
             }
             Rejected::Denied(denied) => denied.into(),
-            other => Self::other(Code::Unknown, other.to_string()),
         }
     }
 }

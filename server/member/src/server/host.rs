@@ -16,7 +16,7 @@ use super::systemd;
 const EMBEDDED_WAL_SEGMENT_BYTES: u64 = 16 << 20;
 
 /// What a member runs in.
-pub(crate) enum Host {
+pub enum Host {
     /// The member is the process: signals stop it, and systemd learns when it is ready.
     Process(Signals),
     /// The member is part of another program, which stops it by dropping its future and halting its node.

@@ -60,7 +60,7 @@ impl Listeners {
 }
 
 /// Reads the certificates of the client and metrics listeners, if any of them has TLS.
-pub(crate) fn client_acceptor(config: &Config, policy: &Policy) -> Result<Option<Acceptor>, String> {
+pub fn client_acceptor(config: &Config, policy: &Policy) -> Result<Option<Acceptor>, String> {
     let listen = &config.listen;
     let urls = listen
         .client
@@ -75,11 +75,7 @@ pub(crate) fn client_acceptor(config: &Config, policy: &Policy) -> Result<Option
 }
 
 /// The way to the other members.
-pub(crate) fn peers(
-    config: &Config,
-    policy: &Policy,
-    rejections: Arc<Rejections>,
-) -> Result<PeerTransport, String> {
+pub fn peers(config: &Config, policy: &Policy, rejections: Arc<Rejections>) -> Result<PeerTransport, String> {
     let secure: Vec<&Url> = config.listen.peer.iter().filter(|url| url.is_tls()).collect();
     let addresses = secure
         .iter()

@@ -14,12 +14,12 @@
 
 mod auto_compaction;
 mod decision;
-pub(crate) mod discovery;
+pub mod discovery;
 #[cfg(debug_assertions)]
 pub mod fail_points;
-pub(crate) mod gather;
+pub mod gather;
 mod host;
-pub(crate) mod listeners;
+pub mod listeners;
 mod plan;
 mod prepare;
 mod publish;
@@ -45,7 +45,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
 use self::decision::Mark;
-pub(crate) use self::host::Host;
+pub use self::host::Host;
 use self::signals::Signals;
 use self::startup::{Bound, ClientPorts, start_node};
 use crate::api::router::Router;
@@ -114,10 +114,10 @@ pub async fn run_with(settings: Settings) -> ExitCode {
 }
 
 /// How a member ended: gracefully, or with a failure that has been logged.
-pub(crate) type Exit = Result<(), String>;
+pub type Exit = Result<(), String>;
 
 /// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
-pub(crate) async fn run_in(mut host: Host, settings: Settings) -> Exit {
+pub async fn run_in(mut host: Host, settings: Settings) -> Exit {
     log_configuration(&settings);
     let (mut found, mut may_discard) = (None, true);
     loop {

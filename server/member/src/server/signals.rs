@@ -40,7 +40,7 @@ pub(super) fn assume_termination() {
 }
 
 /// Ends the process by the signal that has asked it to stop. Returns if there was none.
-pub(crate) fn end_by_received_signal() {
+pub fn end_by_received_signal() {
     if let Some(&number) = RECEIVED.get() {
         // SAFETY: neither call takes a pointer, and the default action runs no code of ours.
         unsafe {

@@ -26,7 +26,7 @@ pub fn ready(socket: &OsStr) -> io::Result<()> {
 ///
 /// systemd counts that as a clean exit too. The unit keeps a member stopped that exits with 0, which means a
 /// removal. So this lets systemd restart a member that `pkill` or earlyoom has stopped.
-pub(crate) fn end_by_signal_if_service() {
+pub fn end_by_signal_if_service() {
     let variable = |name: &str| std::env::var(name).ok();
     if is_main_process(variable, std::process::id(), parent_id()) {
         end_by_received_signal();

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use tokio::task::JoinSet;
 
-use crate::base::key_text::printable;
-use crate::member::embed::{Cluster, member_name};
+use crate::embed::{Cluster, member_name};
+use kelson_member::base::key_text::printable;
 
 /// Tells the user which commands there are.
 pub(super) const HINT: &str =

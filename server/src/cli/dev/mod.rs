@@ -15,16 +15,16 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use self::console::Console;
-use crate::base::descriptors;
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::{CommandError, print};
-use crate::config::{LogFormat, LogLevel, LogSettings};
-use crate::logging;
-use crate::member::embed::{self, Builder, Cluster};
-use crate::member::server::signals::Signals;
+use crate::embed::{self, Builder, Cluster};
+use kelson_commands::common::arguments::{Arguments, plain};
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::{CommandError, print};
+use kelson_member::base::descriptors;
+use kelson_member::base::runtime::Runtime;
+use kelson_member::config::{LogFormat, LogLevel, LogSettings};
+use kelson_member::logging;
+use kelson_member::server::signals::Signals;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -190,7 +190,7 @@ async fn readers_that_do_not_read_cost_little_and_lose_nothing() {
     const READERS: usize = 20;
     const REVISIONS: usize = 300;
     /// What a stream may hold for its reader, in bytes, and as much again for what is on its way. Source:
-    /// `STREAM_BYTES_MAX` in `server/src/watch/send_queue.rs`. Everything would be 19 MiB.
+    /// `STREAM_BYTES_MAX` in `server/member/src/watch/send_queue.rs`. Everything would be 19 MiB.
     const READER_BYTES_MAX: u64 = 4 << 20;
     if !wanted(24) {
         return;

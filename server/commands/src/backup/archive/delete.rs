@@ -4,14 +4,14 @@
 use std::io::Write;
 
 use super::source::{Source, TIMELINE, now_ms};
-use crate::archive::name::{self, File};
-use crate::archive::{deletion, time};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, IDENTITY};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::progress;
-use crate::frontend::status_page::units::bytes;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, IDENTITY};
+use crate::common::output::CommandError;
+use crate::common::progress;
+use kelson_member::archive::name::{self, File};
+use kelson_member::archive::{deletion, time};
+use kelson_member::frontend::status_page::units::bytes;
 
 /// Age of the newest segment below which a timeline may be a running cluster's, in milliseconds. An idle
 /// cluster writes a segment each minute.

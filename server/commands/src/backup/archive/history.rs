@@ -12,19 +12,19 @@ use kelson_storage::key_value::KeyValue;
 use serde_json::json;
 
 use super::source::{self, Source, TIMELINE};
-use crate::archive::catalog::Listing;
-use crate::archive::name::{self, File};
-use crate::archive::reader::ReadError;
-use crate::archive::route::describe_gap;
-use crate::archive::time;
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::deletions::{DELETIONS, Deletions};
-use crate::cli::backup::kubernetes::value::Phase;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, IDENTITY, PREFIX, WRITE_OUT};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::progress;
+use crate::backup::kubernetes::deletions::{DELETIONS, Deletions};
+use crate::backup::kubernetes::value::Phase;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, IDENTITY, PREFIX, WRITE_OUT};
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
+use kelson_member::archive::catalog::Listing;
+use kelson_member::archive::name::{self, File};
+use kelson_member::archive::reader::ReadError;
+use kelson_member::archive::route::describe_gap;
+use kelson_member::archive::time;
+use kelson_member::base::key_text::escape;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

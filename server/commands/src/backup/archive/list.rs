@@ -5,15 +5,15 @@ use std::io::Write;
 use serde_json::json;
 
 use super::source::{Source, TIMELINE};
-use crate::archive::catalog::{Listing, Range};
-use crate::archive::name::{Content, File};
-use crate::archive::route::describe_gap;
-use crate::archive::{name, time};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{IDENTITY, WRITE_OUT};
-use crate::cli::common::output::CommandError;
-use crate::frontend::status_page::units::bytes;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{IDENTITY, WRITE_OUT};
+use crate::common::output::CommandError;
+use kelson_member::archive::catalog::{Listing, Range};
+use kelson_member::archive::name::{Content, File};
+use kelson_member::archive::route::describe_gap;
+use kelson_member::archive::{name, time};
+use kelson_member::frontend::status_page::units::bytes;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -8,9 +8,9 @@ mod put_back;
 mod source;
 mod verify;
 
-use crate::cli::common::command::{Command, Takes};
+use crate::common::command::{Command, Takes};
 
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "archive",
     synopsis: "COMMAND URL [flags]",
     summary: "Read the continuous archive, and restore a moment or some keys from it.",

@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use super::source::{self, Source};
-use crate::archive::time;
-use crate::cli::backup::put_back::{self, Origin, PutBack};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::blocking::Blocking;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::output::CommandError;
+use crate::backup::put_back::{self, Origin, PutBack};
+use crate::common::arguments::Arguments;
+use crate::common::blocking::Blocking;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::output::CommandError;
+use kelson_member::archive::time;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use kelson_storage::etcd::KeyFilter;
 
-use crate::archive::catalog::{Catalog, Listing};
-use crate::archive::client::{TOOL_PATIENCE, User};
-use crate::archive::object_bucket::ObjectBucket;
-use crate::archive::reader::{Reader, Restored};
-use crate::archive::route::{Rival, Route, Target, selects};
-use crate::archive::{name, time};
-use crate::base::clock::wall_time;
-use crate::base::key_text::printable;
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::flag::{Flag, IDENTITY};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::progress;
-use crate::config::archive::Location;
+use crate::common::arguments::Arguments;
+use crate::common::flag::{Flag, IDENTITY};
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
+use kelson_member::archive::catalog::{Catalog, Listing};
+use kelson_member::archive::client::{TOOL_PATIENCE, User};
+use kelson_member::archive::object_bucket::ObjectBucket;
+use kelson_member::archive::reader::{Reader, Restored};
+use kelson_member::archive::route::{Rival, Route, Target, selects};
+use kelson_member::archive::{name, time};
+use kelson_member::base::clock::wall_time;
+use kelson_member::base::key_text::printable;
+use kelson_member::base::runtime::Runtime;
+use kelson_member::config::archive::Location;
 
 pub(super) const TIMELINE: Flag =
     Flag::value("timeline", "", "Only the timelines whose id begins with this.");

@@ -11,16 +11,16 @@ use kelson_storage::etcd::{KeyFilter, Merge};
 
 use super::list;
 use super::source::{self, Source, TIMELINE};
-use crate::archive::catalog::{Catalog, Listing};
-use crate::archive::name::{self, Base, Content, File};
-use crate::archive::reader::{ReadError, Reader};
-use crate::archive::route::{Route, Target};
-use crate::base::envelope::NO_MATCHING_KEY;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, IDENTITY};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::progress;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, IDENTITY};
+use crate::common::output::CommandError;
+use crate::common::progress;
+use kelson_member::archive::catalog::{Catalog, Listing};
+use kelson_member::archive::name::{self, Base, Content, File};
+use kelson_member::archive::reader::{ReadError, Reader};
+use kelson_member::archive::route::{Route, Target};
+use kelson_member::base::envelope::NO_MATCHING_KEY;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use kelson_storage::key_value::KeyValue;
 
 use super::value::Phase;
-use crate::cli::common::flag::Flag;
+use crate::common::flag::Flag;
 
 #[rustfmt::skip]
 pub(crate) const DELETIONS: Flag = Flag::switch("deletions", "false",

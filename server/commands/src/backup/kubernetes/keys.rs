@@ -3,9 +3,9 @@
 //! A resource has one part, or two if the first is `services`, `oauth` or an API group. So a cluster-scoped
 //! `GROUP/PLURAL/NAME` is in no namespace, whatever its plural.
 
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
+use crate::common::arguments::Arguments;
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
 
 #[rustfmt::skip]
 pub(crate) const ETCD_PREFIX: Flag = Flag::value("etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix.");

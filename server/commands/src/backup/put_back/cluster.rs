@@ -8,8 +8,8 @@ use kelson_proto::etcdserverpb::{self as pb};
 use kelson_storage::key_value::KeyValue;
 use tonic::Code;
 
-use crate::cli::common::blocking::Blocking;
-use crate::cli::common::output::CommandError;
+use crate::common::blocking::Blocking;
+use crate::common::output::CommandError;
 
 /// Most keys in one transaction. Source: the default of `--max-txn-ops`.
 const KEYS_MAX: usize = 128;

@@ -13,10 +13,10 @@ use kelson_storage::etcd::Merge;
 use super::cluster::{CallError, Cluster};
 use super::findings::Findings;
 use super::plan::{Action, Step, value_of};
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::keys::Root;
-use crate::cli::backup::kubernetes::value::{Form, Phase, defined_versions, stored_versions};
-use crate::cli::common::output::CommandError;
+use crate::backup::kubernetes::keys::Root;
+use crate::backup::kubernetes::value::{Form, Phase, defined_versions, stored_versions};
+use crate::common::output::CommandError;
+use kelson_member::base::key_text::escape;
 
 /// Checks the custom objects that `steps` write, and the objects in the cluster whose CRD they replace.
 pub(super) fn check(

@@ -8,10 +8,10 @@ use kelson_storage::etcd::Merge;
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
 use super::plan::{Step, value_of};
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::keys::Root;
-use crate::cli::backup::kubernetes::value::{encryption_key, is_object};
-use crate::cli::common::output::CommandError;
+use crate::backup::kubernetes::keys::Root;
+use crate::backup::kubernetes::value::{encryption_key, is_object};
+use crate::common::output::CommandError;
+use kelson_member::base::key_text::escape;
 
 /// Compares the encryption of the values that `steps` write with that of the cluster's values. kube-apiserver
 /// chooses encryption keys by resource.

@@ -36,14 +36,14 @@ pub(crate) use self::findings::Origin;
 use self::outlook::Outlook;
 use self::plan::{Action, Step};
 use self::selection::Selection;
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::keys::{ETCD_PREFIX, Root};
-use crate::cli::backup::kubernetes::value::Phase;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::blocking::Blocking;
-use crate::cli::common::flag::{Flag, PREFIX};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::progress;
+use crate::backup::kubernetes::keys::{ETCD_PREFIX, Root};
+use crate::backup::kubernetes::value::Phase;
+use crate::common::arguments::Arguments;
+use crate::common::blocking::Blocking;
+use crate::common::flag::{Flag, PREFIX};
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
+use kelson_member::base::key_text::escape;
 
 /// The flags that select keys, and say what to do with them.
 #[rustfmt::skip]

@@ -11,10 +11,10 @@ use super::findings::{Findings, abridged};
 use super::outlook::{Fate, Outlook};
 use super::plan::{Action, Step, value_of};
 use super::selection::Selection;
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::keys::{ENDPOINT_SLICES, Root, VOLUMES};
-use crate::cli::backup::kubernetes::references::{Bond, Dependency, Metadata, Reference};
-use crate::cli::backup::kubernetes::value::Phase;
+use crate::backup::kubernetes::keys::{ENDPOINT_SLICES, Root, VOLUMES};
+use crate::backup::kubernetes::references::{Bond, Dependency, Metadata, Reference};
+use crate::backup::kubernetes::value::Phase;
+use kelson_member::base::key_text::escape;
 
 /// The resources whose objects a controller makes again. Their orphans are listed last.
 const DERIVED: [&[u8]; 4] = [

@@ -7,10 +7,10 @@ use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
 use super::plan::{Step, value_of};
-use crate::cli::backup::kubernetes::keys::Root;
-use crate::cli::backup::kubernetes::kinds::Resource;
-use crate::cli::backup::kubernetes::references::{Reference, uid_of};
-use crate::cli::backup::kubernetes::value::Phase;
+use crate::backup::kubernetes::keys::Root;
+use crate::backup::kubernetes::kinds::Resource;
+use crate::backup::kubernetes::references::{Reference, uid_of};
+use crate::backup::kubernetes::value::Phase;
 
 /// What becomes of the object that a reference names.
 #[derive(Clone, Copy, PartialEq, Eq)]

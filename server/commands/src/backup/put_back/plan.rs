@@ -8,12 +8,12 @@ use kelson_storage::key_value::KeyValue;
 
 use super::cluster::{Batch, Cluster, GuardedPut, Record};
 use super::selection::Selection;
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::keys::Root;
-use crate::cli::backup::kubernetes::references::uid_of;
-use crate::cli::backup::kubernetes::value::Phase;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::progress;
+use crate::backup::kubernetes::keys::Root;
+use crate::backup::kubernetes::references::uid_of;
+use crate::backup::kubernetes::value::Phase;
+use crate::common::output::CommandError;
+use crate::common::progress;
+use kelson_member::base::key_text::escape;
 
 /// What a key takes in a transaction besides itself and its value, in bytes.
 const OPERATION_BYTES: usize = 64;

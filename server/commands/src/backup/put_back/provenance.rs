@@ -9,11 +9,11 @@ use kelson_storage::etcd::Merge;
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
 use super::plan::{Action, Step, value_of};
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::keys::Root;
-use crate::cli::backup::kubernetes::references::uid_of;
-use crate::cli::backup::kubernetes::value::{Phase, encryption_key};
-use crate::cli::common::output::CommandError;
+use crate::backup::kubernetes::keys::Root;
+use crate::backup::kubernetes::references::uid_of;
+use crate::backup::kubernetes::value::{Phase, encryption_key};
+use crate::common::output::CommandError;
+use kelson_member::base::key_text::escape;
 
 /// Returns the key whose uid identifies the cluster.
 pub(super) fn identity_key(root: &Root) -> Vec<u8> {

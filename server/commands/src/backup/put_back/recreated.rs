@@ -12,12 +12,12 @@ use super::cluster::{Record, is_denied};
 use super::findings::{Findings, abridged};
 use super::outlook::{Fate, Outlook};
 use super::plan::{Step, Successor};
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::keys::{
+use crate::backup::kubernetes::keys::{
     ACCOUNTS, CLAIMS, CONFIG_MAPS, DEFINITIONS, ENDPOINT_SLICES, PODS, Root, SECRETS, VOLUMES,
 };
-use crate::cli::backup::kubernetes::references::{Bond, Dependency, Metadata, Reference, RunningPod};
-use crate::cli::backup::kubernetes::value::Phase;
+use crate::backup::kubernetes::references::{Bond, Dependency, Metadata, Reference, RunningPod};
+use crate::backup::kubernetes::value::Phase;
+use kelson_member::base::key_text::escape;
 
 /// The resources whose objects rarely own others. Only a dependent that can be read makes their replacement a
 /// hazard.

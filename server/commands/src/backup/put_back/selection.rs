@@ -9,11 +9,11 @@ use kelson_storage::key_value::KeyValue;
 use super::findings::abridged;
 use super::plan::scratch_failed;
 use super::provenance::identity_key;
-use crate::base::key_text::{escape, unescape};
-use crate::cli::backup::kubernetes::keys::{Root, is_label};
-use crate::cli::backup::kubernetes::value::Form;
-use crate::cli::common::arguments::{Arguments, invalid};
-use crate::cli::common::output::CommandError;
+use crate::backup::kubernetes::keys::{Root, is_label};
+use crate::backup::kubernetes::value::Form;
+use crate::common::arguments::{Arguments, invalid};
+use crate::common::output::CommandError;
+use kelson_member::base::key_text::{escape, unescape};
 
 /// Some keys of a snapshot or an archive.
 #[derive(Clone)]

@@ -14,10 +14,10 @@ use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
 use super::plan::{Action, Step};
 use super::selection::Selection;
-use crate::base::key_text::escape;
-use crate::cli::backup::kubernetes::keys::{CLAIMS, Root};
-use crate::cli::backup::kubernetes::value::Phase;
-use crate::cli::common::output::CommandError;
+use crate::backup::kubernetes::keys::{CLAIMS, Root};
+use crate::backup::kubernetes::value::Phase;
+use crate::common::output::CommandError;
+use kelson_member::base::key_text::escape;
 
 /// Checks the objects of `steps` themselves.
 pub(super) fn check_objects(

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use kelson_storage::etcd::ExportError;
 
 use super::rescue::Rescue;
-use crate::backup::file::SnapshotFile;
-use crate::cli::backup::destination;
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, IDENTITY, KEYS};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::progress;
+use crate::backup::destination;
+use crate::common::arguments::{Arguments, plain};
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, IDENTITY, KEYS};
+use crate::common::output::CommandError;
+use crate::common::progress;
+use kelson_member::backup::file::SnapshotFile;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -8,12 +8,12 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 
 use super::input::{self, Input};
-use crate::cli::backup::kubernetes::deletions::{DELETIONS, Deletions};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, KEYS, PREFIX, WRITE_OUT};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::progress;
+use crate::backup::kubernetes::deletions::{DELETIONS, Deletions};
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, KEYS, PREFIX, WRITE_OUT};
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 
 use super::rescue::{Rescue, refuse_wal_dir};
 use super::unpack::{Format, Unpacker};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::flag::{Flag, IDENTITY};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::progress;
-use crate::config::flags::quantity;
+use crate::common::arguments::Arguments;
+use crate::common::flag::{Flag, IDENTITY};
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
+use kelson_member::config::flags::quantity;
 
 /// The flags that say how to read the snapshot.
 #[rustfmt::skip]
-pub(crate) const FLAGS: &[Flag] = &[
+pub const FLAGS: &[Flag] = &[
     Flag::value("from-wal-dir", "", "WAL directory of FILE, if that is a data directory with a separate one."),
     Flag::value("max-unpacked-bytes", "", "Limit for compressed or piped input; by default half of the free space, and at most 64 GiB."),
     IDENTITY,
@@ -34,7 +34,7 @@ pub(super) const SKIP_HASH_CHECK: Flag = Flag::switch("skip-hash-check", "false"
 const NO_DIGEST: &str = "warning: the file has no SHA-256 digest, so corrupt values cannot be detected\n";
 
 /// An open snapshot.
-pub(crate) struct Input {
+pub struct Input {
     pub database: Database,
     /// The lines of [`Rescue::report`], if the snapshot was made from a member's own files.
     pub rescue_report: Option<String>,
@@ -90,7 +90,7 @@ impl Input {
 
     /// As [`Input::open`] with the temporary directory of the environment, and verifies the digest if there
     /// is one. Warnings go to standard error.
-    pub(crate) fn open_verified(arguments: &Arguments) -> Result<Database, CommandError> {
+    pub fn open_verified(arguments: &Arguments) -> Result<Database, CommandError> {
         let Self { database, .. } = Self::open_with_warnings(arguments)?;
         if database.has_digest() {
             database.verify_digest(&mut progress::bar("verifying", database.bytes()))?;

@@ -3,20 +3,20 @@
 
 mod export;
 mod history;
-pub(crate) mod input;
+pub mod input;
 mod inspect;
 mod put_back;
 mod replaced;
 mod rescue;
 mod restore;
-pub(crate) mod revision;
+pub mod revision;
 mod save;
 mod status;
 mod unpack;
 
-use crate::cli::common::command::{Command, Takes};
+use crate::common::command::{Command, Takes};
 
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "snapshot",
     synopsis: "COMMAND FILE [flags]",
     summary: "Fetch, inspect or restore a snapshot, or put keys from it back.",

@@ -6,14 +6,14 @@ use std::path::Path;
 use kelson_storage::etcd::{Merge, MergeError};
 
 use super::input::{self, Input};
-use crate::base::key_text::printable;
-use crate::cli::backup::put_back::{self, Origin, PutBack};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::blocking::Blocking;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::{Flag, KEYS};
-use crate::cli::common::output::CommandError;
+use crate::backup::put_back::{self, Origin, PutBack};
+use crate::common::arguments::Arguments;
+use crate::common::blocking::Blocking;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::{Flag, KEYS};
+use crate::common::output::CommandError;
+use kelson_member::base::key_text::printable;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -13,11 +13,11 @@ use kelson_storage::etcd::Database;
 
 use super::rescue::Rescue;
 use super::revision::higher_revision_hint;
-use crate::cli::common::output::{CommandError, say};
-use crate::config::Config;
-use crate::config::bootstrap::Bootstrap;
-use crate::data::data_dir::{self, is_bbolt};
-use crate::import::adoption::{Source, etcd_paths};
+use crate::common::output::{CommandError, say};
+use kelson_member::config::Config;
+use kelson_member::config::bootstrap::Bootstrap;
+use kelson_member::data::data_dir::{self, is_bbolt};
+use kelson_member::import::adoption::{Source, etcd_paths};
 
 /// What can be read of a stopped member of Kelson or of etcd.
 pub(super) struct Replaced {

@@ -14,12 +14,12 @@ use kelson_storage::encoding::Keyring;
 use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::revision::LogPosition;
 
-use crate::base::encryption;
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::progress;
-use crate::data::copies::MemberFiles;
-use crate::data::data_dir;
-use crate::import::leave;
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
+use kelson_member::base::encryption;
+use kelson_member::data::copies::MemberFiles;
+use kelson_member::data::data_dir;
+use kelson_member::import::leave;
 
 /// Size of the writes of a snapshot, in bytes.
 const BUFFER_BYTES: usize = 512 * 1024;

@@ -8,15 +8,15 @@ use kelson_storage::etcd::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite};
 use super::input::{self, Input};
 use super::replaced::Replaced;
 use super::revision::{LONG_REVISION, RevisionFlags};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, KEYS, WRITE_OUT};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::progress;
-use crate::config::bootstrap::Bootstrap;
-use crate::config::{self, Config, Ending};
-use crate::data::owner::follow_restored_member;
-use crate::import::restore::Restore;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, KEYS, WRITE_OUT};
+use crate::common::output::CommandError;
+use crate::common::progress;
+use kelson_member::config::bootstrap::Bootstrap;
+use kelson_member::config::{self, Config, Ending};
+use kelson_member::data::owner::follow_restored_member;
+use kelson_member::import::restore::Restore;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -8,10 +8,10 @@
 
 use kelson_storage::etcd::{Database, Rewrite};
 
-use crate::base::clock::wall_time;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::output::CommandError;
-use crate::config::bootstrap::Bootstrap;
+use crate::common::arguments::Arguments;
+use crate::common::output::CommandError;
+use kelson_member::base::clock::wall_time;
+use kelson_member::config::bootstrap::Bootstrap;
 
 /// Revisions that a rollback without a clock leaves for the writes of the snapshot's cluster, and for those
 /// of each other rollback. That covers a week at 1,600 per second.
@@ -145,7 +145,7 @@ pub(super) fn higher_revision_hint(floor: u64) -> &'static str {
 /// Returns the revision for a restore at the Unix time `microseconds`. It rises by 100,000 per second, which
 /// is faster than a cluster's, and has 14 digits until 2057. If `floor`, the cluster's revision so far, has
 /// more digits, the result is `microseconds` itself.
-pub(crate) fn clock_revision(microseconds: u64, floor: u64) -> u64 {
+pub fn clock_revision(microseconds: u64, floor: u64) -> u64 {
     match floor {
         LONG_REVISION.. => microseconds,
         _ => microseconds.saturating_sub(EPOCH_MICROSECONDS) / 10,
@@ -153,7 +153,7 @@ pub(crate) fn clock_revision(microseconds: u64, floor: u64) -> u64 {
 }
 
 /// Returns the Unix time in microseconds. Only the wall clock orders two restores from one file.
-pub(crate) fn unix_microseconds() -> u64 {
+pub fn unix_microseconds() -> u64 {
     u64::try_from(wall_time().as_micros()).unwrap_or(0)
 }
 

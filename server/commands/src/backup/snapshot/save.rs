@@ -11,16 +11,16 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::Database;
 use tonic::Code;
 
-use crate::backup::file::SnapshotFile;
-use crate::cli::backup::destination;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::blocking::Blocking;
-use crate::cli::common::choice::Preference;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::{Flag, IDENTITY, KEYS};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::progress;
+use crate::backup::destination;
+use crate::common::arguments::Arguments;
+use crate::common::blocking::Blocking;
+use crate::common::choice::Preference;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::{Flag, IDENTITY, KEYS};
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
+use kelson_member::backup::file::SnapshotFile;
 
 /// Time within which the first block must come. The member reads its whole database before that.
 const FIRST_BLOCK_TIMEOUT: Duration = Duration::from_secs(1800);

@@ -5,12 +5,12 @@ use std::io::Write;
 use kelson_storage::etcd::Status;
 
 use super::input::{self, Input};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{KEYS, WRITE_OUT};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::table::table;
-use crate::cli::common::render::text::si_bytes;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{KEYS, WRITE_OUT};
+use crate::common::output::CommandError;
+use crate::common::render::table::table;
+use crate::common::render::text::si_bytes;
 
 const TITLES: [&str; 5] = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
 

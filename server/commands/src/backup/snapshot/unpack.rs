@@ -12,11 +12,11 @@ use std::path::Path;
 use flate2::read::MultiGzDecoder;
 use zip::ZipArchive;
 
-use crate::backup::space::free_bytes;
-use crate::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::progress;
-use crate::data::data_dir::{HEAD_BYTES, starts_like_bbolt};
+use crate::common::output::CommandError;
+use crate::common::progress;
+use kelson_member::backup::space::free_bytes;
+use kelson_member::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
+use kelson_member::data::data_dir::{HEAD_BYTES, starts_like_bbolt};
 
 /// Default limit of a copy, in bytes: 8 times the largest quota that etcd recommends.
 const UNPACKED_BYTES_MAX: u64 = 64 << 30;

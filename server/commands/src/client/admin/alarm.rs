@@ -7,14 +7,14 @@ use kelson_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, Alarm
 
 use super::printer::Printer;
 use super::{WITH_FIELDS, with_session};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::json;
-use crate::cli::common::session::{Failure, Session};
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::output::CommandError;
+use crate::common::render::json;
+use crate::common::session::{Failure, Session};
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "alarm",
     summary: "List or clear the alarms.",
     about: "List or clear the alarms, as etcdctl does. NOSPACE refuses writes that need space, and CORRUPT refuses requests for keys.",

@@ -6,20 +6,20 @@ use kelson_proto::etcdserverpb as pb;
 
 use super::printer::Printer;
 use super::{PLAIN, change, read, with_session};
-use crate::api::client::Client;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::json;
-use crate::cli::common::session::Session;
-use crate::rpc::errors::ClientError;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::output::CommandError;
+use crate::common::render::json;
+use crate::common::session::Session;
+use kelson_member::api::client::Client;
+use kelson_member::rpc::errors::ClientError;
 
 /// The name of the user, and of the role, that may do everything.
 pub(super) const ROOT: &str = "root";
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "auth",
     summary: "Enable or disable auth.",
     about: "Enable or disable auth, as etcdctl does. `kelson user` and `kelson role` say who may do what.",

@@ -7,14 +7,14 @@ use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use super::printer::Printer;
 use super::{PLAIN, change, read};
-use crate::api::client::Client;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::json;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::output::CommandError;
+use crate::common::render::json;
+use kelson_member::api::client::Client;
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "downgrade",
     summary: "Prepare the cluster for an older release.",
     about: "Prepare the cluster for an older release, as etcdctl does. The manual's page on upgrades has each release's VERSION.",

@@ -13,18 +13,18 @@ use tonic::Code;
 use super::printer::{Format, Printer};
 use super::targets::{self, Targets, cause_at};
 use super::{PLAIN, TABLE_OUTPUT, access_for_long_calls, alarm, block_on};
-use crate::api::client::Access;
-use crate::base::key_text::printable;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection::{self, NamedEndpoint};
-use crate::cli::common::flag::{ETCDCTL, Flag};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::render::fields::Fields;
-use crate::cli::common::render::json;
-use crate::cli::common::render::text::{go_duration, si_bytes};
-use crate::cli::common::session::Session;
-use crate::config::flags::quantity;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection::{self, NamedEndpoint};
+use crate::common::flag::{ETCDCTL, Flag};
+use crate::common::output::{CommandError, say};
+use crate::common::render::fields::Fields;
+use crate::common::render::json;
+use crate::common::render::text::{go_duration, si_bytes};
+use crate::common::session::Session;
+use kelson_member::api::client::Access;
+use kelson_member::base::key_text::printable;
+use kelson_member::config::flags::quantity;
 
 /// Most endpoints that are called concurrently. A cluster has at most this many members.
 const CONCURRENCY_MAX: usize = 64;
@@ -41,7 +41,7 @@ const STATUS_TITLES: [&str; 16] = [
 ];
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "endpoint",
     summary: "Show the health, the status or the hash of each member.",
     about: "Call each endpoint, or with --cluster each member, as etcdctl does. The exit code is 1 if one of them fails.",

@@ -11,18 +11,18 @@ use tonic::{Response, Status};
 
 use super::printer::{Format, Printer};
 use super::{FIELDS_OUTPUT, WITH_FIELDS, change, operand, read, with_session};
-use crate::api::client::{Client, within};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::choice::requiring_leader;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::json::{self, Field};
-use crate::cli::common::render::text::lease_id;
-use crate::cli::common::rpc_status::{is_about_token, is_transient};
-use crate::cli::common::session::{NoSession, RETRY_PAUSE, Session};
-use crate::rpc::errors::ClientError;
+use crate::common::arguments::Arguments;
+use crate::common::choice::requiring_leader;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
+use crate::common::render::json::{self, Field};
+use crate::common::render::text::lease_id;
+use crate::common::rpc_status::{is_about_token, is_transient};
+use crate::common::session::{NoSession, RETRY_PAUSE, Session};
+use kelson_member::api::client::{Client, within};
+use kelson_member::rpc::errors::ClientError;
 
 /// Longest TTL, in seconds. Source: etcd's `MaxLeaseTTL`.
 const TTL_SECONDS_MAX: u64 = 9_000_000_000;
@@ -38,7 +38,7 @@ const OF_LEASE: Command = Command {
 };
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "lease",
     summary: "Grant, renew and revoke leases, whose keys expire.",
     about: "Manage leases, as etcdctl does. `kelson put --lease ID` attaches a key, which is deleted when the lease ends. ID is hexadecimal.",

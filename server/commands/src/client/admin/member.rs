@@ -7,14 +7,14 @@ use kelson_proto::etcdserverpb as pb;
 use super::printer::{Format, Printer};
 use super::roster::{Roster, is_id_of};
 use super::{OUTPUT, PLAIN, TABLE_OUTPUT, change, read, with_session};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::{ETCDCTL, Flag};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::fields::Fields;
-use crate::cli::common::render::json;
-use crate::cli::common::render::text::go_quoted;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::{ETCDCTL, Flag};
+use crate::common::output::CommandError;
+use crate::common::render::fields::Fields;
+use crate::common::render::json;
+use crate::common::render::text::go_quoted;
 
 #[rustfmt::skip]
 const HEX: &[Flag] = &Flag::with_variables(ETCDCTL, [Flag::switch("hex", "false", "Print the ids in JSON and in fields as hexadecimal.")]);
@@ -24,7 +24,7 @@ const PEER_URLS: Flag = Flag::value("peer-urls", "", "The member's peer URLs, se
 const TITLES: [&str; 6] = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "member",
     summary: "List, add, remove, update and promote members.",
     about: "List and change the members, as etcdctl does. MEMBER is a member's hexadecimal id, its name or one of its peer URLs.",

@@ -5,31 +5,31 @@
 //! member that a word names, and `targets.rs` lists the endpoints of a command that calls each of them. This
 //! file has what their declarations and calls share.
 
-pub(crate) mod alarm;
-pub(crate) mod auth;
-pub(crate) mod downgrade;
-pub(crate) mod endpoint;
-pub(crate) mod lease;
-pub(crate) mod member;
-pub(crate) mod move_leader;
+pub mod alarm;
+pub mod auth;
+pub mod downgrade;
+pub mod endpoint;
+pub mod lease;
+pub mod member;
+pub mod move_leader;
 mod printer;
-pub(crate) mod role;
+pub mod role;
 mod roster;
-pub(crate) mod space;
+pub mod space;
 mod targets;
-pub(crate) mod user;
+pub mod user;
 
 use futures::FutureExt;
 use tonic::{Response, Status};
 
-use crate::api::client::{Access, Client};
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::{ETCDCTL, Flag, WRITE_OUT};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::session::{KEEPALIVE_INTERVAL, Session};
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
+use crate::common::output::CommandError;
+use crate::common::session::{KEEPALIVE_INTERVAL, Session};
+use kelson_member::api::client::{Access, Client};
+use kelson_member::base::runtime::Runtime;
 
 /// `--write-out` of a command with neither fields nor a table.
 const OUTPUT: &[Flag] = &Flag::with_variables(ETCDCTL, [WRITE_OUT]);

@@ -7,15 +7,15 @@ use kelson_proto::etcdserverpb as pb;
 use super::printer::Printer;
 use super::roster::{Roster, reach};
 use super::{PLAIN, with_session};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::choice::requiring_leader;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::json;
-use crate::cli::common::session::Session;
+use crate::common::arguments::Arguments;
+use crate::common::choice::requiring_leader;
+use crate::common::command::{Command, Takes};
+use crate::common::output::CommandError;
+use crate::common::render::json;
+use crate::common::session::Session;
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "move-leader",
     synopsis: "MEMBER [flags]",
     summary: "Make another member the leader.",

@@ -7,12 +7,12 @@ use std::io::{self, IsTerminal, Write};
 
 use kelson_proto::etcdserverpb::ResponseHeader;
 
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::fields::Fields;
-use crate::cli::common::render::json;
-use crate::cli::common::render::table::table;
-use crate::cli::common::render::text::for_terminal;
+use crate::common::arguments::Arguments;
+use crate::common::output::CommandError;
+use crate::common::render::fields::Fields;
+use crate::common::render::json;
+use crate::common::render::table::table;
+use crate::common::render::text::for_terminal;
 
 /// The values of `--write-out`.
 #[derive(Clone, Copy, PartialEq)]

@@ -10,14 +10,14 @@ use kelson_proto::etcdserverpb as pb;
 use super::auth::ROOT;
 use super::printer::Printer;
 use super::{FIELDS_OUTPUT, WITH_FIELDS, change, read, with_session};
-use crate::cli::client::keys::{FROM_KEY, KeyRange, PREFIX, ZERO, end_of_prefix};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::json;
-use crate::cli::common::session::Session;
+use crate::client::keys::{FROM_KEY, KeyRange, PREFIX, ZERO, end_of_prefix};
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
+use crate::common::render::json;
+use crate::common::session::Session;
 
 /// The start of the declaration of a command that takes a role's name.
 const OF_ROLE: Command = Command {
@@ -29,7 +29,7 @@ const OF_ROLE: Command = Command {
 const PERMISSION_FLAGS: &[&[Flag]] = &[&[PREFIX, FROM_KEY], FIELDS_OUTPUT, connection::FLAGS];
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "role",
     summary: "Manage the roles and their permissions.",
     about: "Manage the roles and their permissions, as etcdctl does.",

@@ -9,13 +9,13 @@ use futures::stream::FuturesUnordered;
 use kelson_proto::etcdserverpb::{Member, MemberListRequest, MemberListResponse, StatusRequest};
 use tonic::Status;
 
-use crate::api::client::{Client, Dialer, cause, within};
-use crate::cli::common::output::CommandError;
-use crate::cli::common::rpc_status::is_about_user;
-use crate::cli::common::session::Session;
-use crate::cli::diagnosis::status::client::{Reports, parse};
-use crate::config::urls::Url;
-use crate::rpc::errors::ClientError;
+use crate::common::output::CommandError;
+use crate::common::rpc_status::is_about_user;
+use crate::common::session::Session;
+use crate::diagnosis::status::client::{Reports, parse};
+use kelson_member::api::client::{Client, Dialer, cause, within};
+use kelson_member::config::urls::Url;
+use kelson_member::rpc::errors::ClientError;
 
 /// Age in seconds from which a health report no longer shows that its member runs. A frozen member's
 /// connection stays open for longer.

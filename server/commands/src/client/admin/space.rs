@@ -9,21 +9,21 @@ use tokio::time::Instant;
 
 use super::targets::{CLUSTER, Targets, cause_at};
 use super::{PLAIN, access_for_long_calls, block_on, operand};
-use crate::base::key_text::printable;
-use crate::cli::client::keys::ZERO;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection::{self, NamedEndpoint};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::{CommandError, print, say};
-use crate::cli::common::progress;
-use crate::cli::common::render::text::go_duration;
-use crate::cli::common::rpc_status::has_unknown_outcome;
-use crate::cli::common::session::Session;
-use crate::rpc::errors::ClientError;
+use crate::client::keys::ZERO;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection::{self, NamedEndpoint};
+use crate::common::flag::Flag;
+use crate::common::output::{CommandError, print, say};
+use crate::common::progress;
+use crate::common::render::text::go_duration;
+use crate::common::rpc_status::has_unknown_outcome;
+use crate::common::session::Session;
+use kelson_member::base::key_text::printable;
+use kelson_member::rpc::errors::ClientError;
 
 #[rustfmt::skip]
-pub(crate) const COMPACT: Command = Command {
+pub const COMPACT: Command = Command {
     name: "compact",
     synopsis: "REVISION | latest [flags]",
     summary: "Discard the history before a revision.",
@@ -37,14 +37,14 @@ pub(crate) const COMPACT: Command = Command {
 };
 
 /// etcdctl's full name for [`COMPACT`].
-pub(crate) const COMPACTION: Command = Command {
+pub const COMPACTION: Command = Command {
     name: "compaction",
     summary: "",
     ..COMPACT
 };
 
 #[rustfmt::skip]
-pub(crate) const DEFRAG: Command = Command {
+pub const DEFRAG: Command = Command {
     name: "defrag",
     summary: "Give the free space in each member's database back to its disk.",
     about: "Defragment each endpoint, or with --cluster each member, one at a time. The command waits for as long as the member \

@@ -2,13 +2,13 @@
 //! list.
 
 use super::roster::Roster;
-use crate::api::client::{Access, Dialer};
-use crate::base::key_text::printable;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::connection::{self, NamedEndpoint};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::session::Session;
+use crate::common::arguments::Arguments;
+use crate::common::connection::{self, NamedEndpoint};
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
+use crate::common::session::Session;
+use kelson_member::api::client::{Access, Dialer};
+use kelson_member::base::key_text::printable;
 
 #[rustfmt::skip]
 pub(super) const CLUSTER: Flag = Flag::switch("cluster", "false", "Use the client URLs of all members instead of the endpoints. A witness has none.");

@@ -8,16 +8,16 @@ use kelson_proto::etcdserverpb as pb;
 
 use super::printer::Printer;
 use super::{FIELDS_OUTPUT, PLAIN, WITH_FIELDS, change, read, role, with_session};
-use crate::api::client::Client;
-use crate::base::key_text::printable;
-use crate::base::secret::BOM;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::prompt::read_password;
-use crate::cli::common::render::json;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
+use crate::common::prompt::read_password;
+use crate::common::render::json;
+use kelson_member::api::client::Client;
+use kelson_member::base::key_text::printable;
+use kelson_member::base::secret::BOM;
 
 #[rustfmt::skip]
 const INTERACTIVE: Flag = Flag::switch("interactive", "true", "Ask for the password twice. With =false, read one line of standard input.");
@@ -37,7 +37,7 @@ const OF_USER_AND_ROLE: Command = Command {
 };
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "user",
     summary: "Manage the users, their passwords and their roles.",
     about: "Manage the users, their passwords and their roles, as etcdctl does.",

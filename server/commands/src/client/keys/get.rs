@@ -11,14 +11,14 @@ use tonic::{Code, Status};
 
 use super::printer::{Format, Printer, decode};
 use super::{FROM_KEY, KeyRange, OUTPUT_FLAGS, PREFIX, number};
-use crate::api::client::{Client, RESPONSE_BYTES_MAX};
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::session::Session;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
+use crate::common::session::Session;
+use kelson_member::api::client::{Client, RESPONSE_BYTES_MAX};
+use kelson_member::base::runtime::Runtime;
 
 /// Keys in the first page. A shorter listing takes one request.
 const PAGE_KEYS_FIRST: i64 = 1_000;
@@ -30,7 +30,7 @@ const PAGE_KEYS_MAX: i64 = 32_000;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "get",
     synopsis: "KEY [RANGE_END] [flags]",
     summary: "Print a key, or a range of keys.",

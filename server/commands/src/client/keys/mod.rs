@@ -3,17 +3,17 @@
 //!
 //! `printer.rs` writes the responses. This file reads what the command lines share.
 
-pub(crate) mod get;
+pub mod get;
 mod printer;
-pub(crate) mod watch;
-pub(crate) mod write;
+pub mod watch;
+pub mod write;
 
 use bytes::Bytes;
 
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::flag::{ETCDCTL, Flag, WRITE_OUT};
-use crate::cli::common::output::CommandError;
-use crate::config::flags::quantity;
+use crate::common::arguments::Arguments;
+use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
+use crate::common::output::CommandError;
+use kelson_member::config::flags::quantity;
 
 #[rustfmt::skip]
 const OUTPUT_FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [

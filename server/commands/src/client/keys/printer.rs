@@ -14,11 +14,11 @@ use kelson_proto::mvccpb::event::EventType;
 use kelson_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
 
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::render::fields::Fields;
-use crate::cli::common::render::json::{self, base64, object};
-use crate::cli::common::render::text::{for_terminal, go_quoted, hex_escaped};
+use crate::common::arguments::Arguments;
+use crate::common::output::CommandError;
+use crate::common::render::fields::Fields;
+use crate::common::render::json::{self, base64, object};
+use crate::common::render::text::{for_terminal, go_quoted, hex_escaped};
 
 /// The values of `--write-out`.
 #[derive(Clone, Copy, PartialEq)]

@@ -18,23 +18,23 @@ use tonic::Status;
 
 use super::printer::{Printer, decode};
 use super::{KeyRange, OUTPUT_FLAGS, PREFIX, number};
-use crate::api::client::{RESPONSE_BYTES_MAX, within};
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::choice::requiring_leader;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::rpc_status::{is_about_token, is_transient};
-use crate::cli::common::session::{KEEPALIVE_INTERVAL, NoSession, RETRY_PAUSE, Session};
+use crate::common::arguments::Arguments;
+use crate::common::choice::requiring_leader;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::Flag;
+use crate::common::output::{CommandError, say};
+use crate::common::rpc_status::{is_about_token, is_transient};
+use crate::common::session::{KEEPALIVE_INTERVAL, NoSession, RETRY_PAUSE, Session};
+use kelson_member::api::client::{RESPONSE_BYTES_MAX, within};
+use kelson_member::base::runtime::Runtime;
 
 /// The interval of pings and the time limit of each, without `--keepalive-time`. They detect a frozen member.
 /// Source: etcdctl.
 const KEEPALIVE_DEFAULT: (Duration, Duration) = (KEEPALIVE_INTERVAL, Duration::from_secs(6));
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "watch",
     synopsis: "KEY [RANGE_END] [flags]",
     summary: "Print the changes of a key, or of a range of keys.",

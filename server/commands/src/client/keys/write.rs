@@ -8,15 +8,15 @@ use kelson_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 use super::printer::Printer;
 use super::{FROM_KEY, KeyRange, OUTPUT_FLAGS, PREFIX};
-use crate::api::client::Client;
-use crate::base::key_text::bounded;
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::common::session::Session;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::Flag;
+use crate::common::output::{CommandError, say};
+use crate::common::session::Session;
+use kelson_member::api::client::Client;
+use kelson_member::base::key_text::bounded;
+use kelson_member::base::runtime::Runtime;
 
 /// Most bytes that are read as a value. By default, a member accepts 1.5 MiB.
 const VALUE_BYTES_MAX: usize = 128 << 20;
@@ -25,7 +25,7 @@ const VALUE_BYTES_MAX: usize = 128 << 20;
 const RANGE_WARNING_TIME: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
-pub(crate) const PUT: Command = Command {
+pub const PUT: Command = Command {
     name: "put",
     synopsis: "KEY [VALUE] [flags]",
     summary: "Write a key.",
@@ -41,7 +41,7 @@ pub(crate) const PUT: Command = Command {
 };
 
 #[rustfmt::skip]
-pub(crate) const DELETE: Command = Command {
+pub const DELETE: Command = Command {
     name: "del",
     synopsis: "KEY [RANGE_END] [flags]",
     summary: "Delete a key, or a range of keys.",

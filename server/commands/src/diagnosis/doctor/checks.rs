@@ -9,9 +9,9 @@ use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 use super::survey::{ClusterReports, Waiting};
-use crate::base::problem_kind::ProblemKind;
-use crate::frontend::status_page::report::{Listener, Member, Problem, Report};
-use crate::frontend::status_page::units::{micros, seconds};
+use kelson_member::base::problem_kind::ProblemKind;
+use kelson_member::frontend::status_page::report::{Listener, Member, Problem, Report};
+use kelson_member::frontend::status_page::units::{micros, seconds};
 
 /// Median fsync latency from which a disk is worth replacing, in microseconds. Source: etcd's hardware
 /// guidance.

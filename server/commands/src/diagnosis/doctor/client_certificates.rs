@@ -6,8 +6,8 @@
 use super::finding::Finding;
 use super::finding::Severity::Advice;
 use super::sides::Side;
-use crate::cli::diagnosis::status::client_certificates::in_use;
-use crate::frontend::status_page::problems::expiry;
+use crate::diagnosis::status::client_certificates::in_use;
+use kelson_member::frontend::status_page::problems::expiry;
 
 const CHECK: &str = "client_certificate";
 /// Most certificates that get a finding of their own.

@@ -2,9 +2,9 @@
 
 use super::finding::Finding;
 use super::finding::Severity::Advice;
-use crate::frontend::status_page::report::Report;
-use crate::frontend::status_page::units::seconds;
-use crate::security::auth::CLOCK_SKEW_MS_MAX;
+use kelson_member::frontend::status_page::report::Report;
+use kelson_member::frontend::status_page::units::seconds;
+use kelson_member::security::auth::CLOCK_SKEW_MS_MAX;
 
 const REMEDY: &str = "Synchronize the clocks with NTP. JWTs, certificates and the archive depend on them.";
 
@@ -60,7 +60,7 @@ fn offsets(report: &Report) -> Vec<(i64, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::status_page::report::Member;
+    use kelson_member::frontend::status_page::report::Member;
 
     #[test]
     fn a_member_is_blamed_only_against_a_majority() {

@@ -8,7 +8,7 @@ use super::network::Network;
 use super::sides::{self, Side};
 use super::survey::ClusterReports;
 use super::{checks, client_certificates, clocks, problems, replicas, restart};
-use crate::base::problem_kind::ProblemKind;
+use kelson_member::base::problem_kind::ProblemKind;
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
 pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {

@@ -5,8 +5,8 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use crate::base::key_text::printable;
-use crate::frontend::status_page::report::Report;
+use kelson_member::base::key_text::printable;
+use kelson_member::frontend::status_page::report::Report;
 
 /// How urgent a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

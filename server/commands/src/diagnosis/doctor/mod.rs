@@ -21,16 +21,16 @@ mod tests;
 use std::io::Write;
 
 use self::finding::Diagnosis;
-use crate::api::client::ServerHosts;
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::{ETCDCTL, Flag, WRITE_OUT};
-use crate::cli::common::output::{CommandError, print};
-use crate::cli::diagnosis::status::client::Reports;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
+use crate::common::output::{CommandError, print};
+use crate::diagnosis::status::client::Reports;
+use kelson_member::api::client::ServerHosts;
+use kelson_member::base::runtime::Runtime;
 
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "doctor",
     synopsis: "[flags]",
     summary: "Check every member of a running cluster, and say what to do.",
@@ -47,7 +47,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
 
 /// Runs the command with endpoints at which `server_hosts` are verified, such as the tunnels of
 /// `kelson cluster`.
-pub(crate) fn examine(arguments: &Arguments, server_hosts: ServerHosts) -> Result<(), CommandError> {
+pub fn examine(arguments: &Arguments, server_hosts: ServerHosts) -> Result<(), CommandError> {
     let is_json = arguments.choice("write-out", &["simple", "json", "table"])? == "json";
     let access = connection::access(arguments)?;
     let mut reports = Reports::new(&access)?;

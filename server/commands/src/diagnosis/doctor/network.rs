@@ -9,8 +9,8 @@ use super::cause::Cause;
 use super::finding::Finding;
 use super::finding::Severity::Fault;
 use super::sides::Side;
-use crate::base::problem_kind::ProblemKind;
-use crate::frontend::status_page::report::{Member, Report};
+use kelson_member::base::problem_kind::ProblemKind;
+use kelson_member::frontend::status_page::report::{Member, Report};
 
 /// Most failed dials that one finding lists.
 const LISTED_MAX: usize = 6;

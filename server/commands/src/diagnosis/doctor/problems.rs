@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
-use crate::base::problem_kind::{ProblemKind, QUOTA_ALARM_REMEDY, Severity};
-use crate::frontend::status_page::report::{Problem, ProblemParts, Report};
+use kelson_member::base::problem_kind::{ProblemKind, QUOTA_ALARM_REMEDY, Severity};
+use kelson_member::frontend::status_page::report::{Problem, ProblemParts, Report};
 
 /// The kinds of problem that are ignored here. A single report cannot tell who is at fault: if A cannot reach
 /// B, either of them may be cut off. The doctor's other checks derive these by comparing all reports.

@@ -2,7 +2,7 @@
 
 use super::finding::Finding;
 use super::finding::Severity::Advice;
-use crate::frontend::status_page::report::{Member, Report};
+use kelson_member::frontend::status_page::report::{Member, Report};
 
 /// Returns the advice about the members that `report` lists.
 pub(super) fn advice(report: &Report) -> impl Iterator<Item = Finding> {

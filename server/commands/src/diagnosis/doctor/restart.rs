@@ -7,9 +7,9 @@ use super::cause::Cause;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
-use crate::base::escape::shell_word;
-use crate::base::problem_kind::ProblemKind;
-use crate::frontend::status_page::report::{FailedDial, Report};
+use kelson_member::base::escape::shell_word;
+use kelson_member::base::problem_kind::ProblemKind;
+use kelson_member::frontend::status_page::report::{FailedDial, Report};
 
 /// A failed test dial, with the report of the member that has made it.
 type Failure<'r> = (&'r Report, &'r FailedDial);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
-use crate::frontend::status_page::report::{Member, Report};
-use crate::frontend::status_page::units::bytes;
+use kelson_member::frontend::status_page::report::{Member, Report};
+use kelson_member::frontend::status_page::units::bytes;
 
 /// The reports of members that belong together. A healthy cluster is one side.
 pub(super) struct Side<'r> {

@@ -2,10 +2,10 @@
 
 use futures::future::join_all;
 
-use crate::cli::diagnosis::status::client::{NoReport, Reports, parse};
-use crate::config::urls::Url;
-use crate::frontend::http::wait::Wait;
-use crate::frontend::status_page::report::{Member, Report};
+use crate::diagnosis::status::client::{NoReport, Reports, parse};
+use kelson_member::config::urls::Url;
+use kelson_member::frontend::http::wait::Wait;
+use kelson_member::frontend::status_page::report::{Member, Report};
 
 /// Most members, and most URLs of each, that are tried, whatever a report lists.
 const MEMBERS_MAX: usize = 64;

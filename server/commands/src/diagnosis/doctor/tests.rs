@@ -4,9 +4,9 @@ use super::diagnosis::diagnose;
 use super::finding::Finding;
 use super::finding::Severity::Fault;
 use super::survey::{ClusterReports, Waiting};
-use crate::config::urls::Url;
-use crate::frontend::http::wait::{Reason, Wait};
-use crate::frontend::status_page::report::{
+use kelson_member::config::urls::Url;
+use kelson_member::frontend::http::wait::{Reason, Wait};
+use kelson_member::frontend::status_page::report::{
     ClientCertificate, ClientCertificates, Election, FailedDial, Link, Listener, Member, Problem, Quotas,
     Report, Snapshot,
 };

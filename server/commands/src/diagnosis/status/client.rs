@@ -10,15 +10,15 @@ use http_body_util::{BodyExt, Full, Limited};
 use kelson_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 
-use crate::api::client::{Access, Dialer, ServerHosts};
-use crate::base::escape::{QUERY_VALUE_ESCAPES, percent_encoded};
-use crate::cli::common::connection::{
+use crate::common::connection::{
     CA_REMEDY, certificate_advice, is_tls_failure, setup_mistake, untrusted_issuer,
 };
-use crate::config::urls::Url;
-use crate::frontend::http::wait::Wait;
-use crate::frontend::status_page::report::{Failure, Login, Report, Session};
-use crate::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
+use kelson_member::api::client::{Access, Dialer, ServerHosts};
+use kelson_member::base::escape::{QUERY_VALUE_ESCAPES, percent_encoded};
+use kelson_member::config::urls::Url;
+use kelson_member::frontend::http::wait::Wait;
+use kelson_member::frontend::status_page::report::{Failure, Login, Report, Session};
+use kelson_member::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
 
 /// Largest response that is read, in bytes. A report has less than 2 MiB.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -27,7 +27,7 @@ type AnyError = Box<dyn Error + Send + Sync>;
 
 /// Why a member gave no report.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoReport {
+pub enum NoReport {
     /// The member does not serve clients yet.
     #[error("the member does not serve yet: {}", .0.explain().0)]
     Waits(Box<Wait>),
@@ -43,7 +43,7 @@ pub(crate) enum NoReport {
 }
 
 /// Fetches reports with one set of credentials.
-pub(crate) struct Reports {
+pub struct Reports {
     dialer: Dialer,
     /// Kept between requests, because a login takes a member tens of milliseconds of CPU.
     tokens: Mutex<BTreeMap<Url, String>>,
@@ -51,7 +51,7 @@ pub(crate) struct Reports {
 
 impl Reports {
     /// Reads the certificates.
-    pub(crate) fn new(access: &Access) -> anyhow::Result<Self> {
+    pub fn new(access: &Access) -> anyhow::Result<Self> {
         Ok(Self {
             dialer: Dialer::for_http(access).map_err(anyhow::Error::msg)?,
             tokens: Mutex::default(),
@@ -59,7 +59,7 @@ impl Reports {
     }
 
     /// See [`Dialer::set_server_hosts`].
-    pub(crate) fn set_server_hosts(&mut self, server_hosts: ServerHosts) {
+    pub fn set_server_hosts(&mut self, server_hosts: ServerHosts) {
         self.dialer.set_server_hosts(server_hosts);
     }
 
@@ -76,7 +76,7 @@ impl Reports {
     }
 
     /// Returns the report of the member at `url`, as JSON.
-    pub(crate) async fn of(&self, url: &Url, prefix: &str) -> Result<Bytes, NoReport> {
+    pub async fn of(&self, url: &Url, prefix: &str) -> Result<Bytes, NoReport> {
         let encoded_prefix = percent_encoded(prefix, QUERY_VALUE_ESCAPES);
         self.with_query(url, &format!("prefix={encoded_prefix}")).await
     }
@@ -147,12 +147,12 @@ impl Reports {
 }
 
 /// Decodes a report.
-pub(crate) fn parse(json: &[u8]) -> anyhow::Result<Report> {
+pub fn parse(json: &[u8]) -> anyhow::Result<Report> {
     serde_json::from_slice(json).context("the response is no status report")
 }
 
 /// Sends one request on a new connection, and returns the body of a successful response.
-pub(crate) async fn exchange(
+pub async fn exchange(
     dialer: &Dialer,
     url: &Url,
     request: http::request::Builder,

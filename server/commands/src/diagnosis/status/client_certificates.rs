@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::key_text::readable;
-use crate::frontend::status_page::report::{ClientCertificate, Report};
+use kelson_member::base::key_text::readable;
+use kelson_member::frontend::status_page::report::{ClientCertificate, Report};
 
 /// Most addresses that a description names.
 const ADDRESSES_MAX: usize = 3;
 
 /// A certificate that clients use.
-pub(crate) struct InUse<'a> {
+pub struct InUse<'a> {
     /// One of its entries.
     pub certificate: &'a ClientCertificate,
     addresses: BTreeSet<&'a str>,
@@ -22,7 +22,7 @@ pub(crate) struct InUse<'a> {
 /// A client may reconnect to another member with its new certificate, which the first member cannot know. So
 /// an entry without an open connection is left out if the same name has connected from the same address
 /// since, with another certificate.
-pub(crate) fn in_use<'a>(reports: &[&'a Report]) -> Vec<InUse<'a>> {
+pub fn in_use<'a>(reports: &[&'a Report]) -> Vec<InUse<'a>> {
     let entries = reports.iter().flat_map(|report| {
         let entries = (report.client_certificates.iter()).flat_map(|table| &table.entries);
         entries.map(|entry| (report.name_of(&report.member_id), entry))
@@ -63,7 +63,7 @@ pub(crate) fn in_use<'a>(reports: &[&'a Report]) -> Vec<InUse<'a>> {
 
 impl InUse<'_> {
     /// Returns a phrase such as `client "app" at 10.0.0.7`.
-    pub(crate) fn client(&self) -> String {
+    pub fn client(&self) -> String {
         let mut places: Vec<_> = self
             .addresses
             .iter()
@@ -80,7 +80,7 @@ impl InUse<'_> {
     }
 
     /// Returns a phrase such as `connected to m1 and m3`.
-    pub(crate) fn connections(&self) -> String {
+    pub fn connections(&self) -> String {
         match self
             .members
             .iter()

@@ -4,23 +4,23 @@
 //! `client_certificates.rs` merges one table of several reports, for the doctor and for the rotation of the
 //! CAs.
 
-pub(crate) mod client;
-pub(crate) mod client_certificates;
+pub mod client;
+pub mod client_certificates;
 mod serve;
 mod text;
 
 use std::io::Write;
 
 use self::client::{Reports, parse};
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::flag::{ETCDCTL, Flag, PREFIX, WRITE_OUT};
-use crate::cli::common::output::CommandError;
+use crate::common::arguments::{Arguments, plain};
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::flag::{ETCDCTL, Flag, PREFIX, WRITE_OUT};
+use crate::common::output::CommandError;
+use kelson_member::base::runtime::Runtime;
 
 #[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "status",
     synopsis: "[flags]",
     summary: "Show the status of a running member, or serve its status page on loopback.",

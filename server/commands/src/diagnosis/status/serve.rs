@@ -17,10 +17,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::client::{Reports, parse};
-use crate::cli::common::output::{CommandError, print};
-use crate::frontend::http::query::Query;
-use crate::frontend::http::{Reply, not_found};
-use crate::frontend::status_page::{REPORT_PATH, failure, file, json, protect};
+use crate::common::output::{CommandError, print};
+use kelson_member::frontend::http::query::Query;
+use kelson_member::frontend::http::{Reply, not_found};
+use kelson_member::frontend::status_page::{REPORT_PATH, failure, file, json, protect};
 
 /// Most connections that are served at once. The others wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;

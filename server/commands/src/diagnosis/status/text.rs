@@ -1,8 +1,8 @@
 //! Formats a report for a terminal.
 
-use crate::base::key_text::printable;
-use crate::frontend::status_page::report::{Breakdown, Clients, Election, Member, Point, Report};
-use crate::frontend::status_page::units::{bytes, micros, percent, seconds};
+use kelson_member::base::key_text::printable;
+use kelson_member::frontend::status_page::report::{Breakdown, Clients, Election, Member, Point, Report};
+use kelson_member::frontend::status_page::units::{bytes, micros, percent, seconds};
 
 /// Number of the newest points whose mean rate and highest latency are shown: 1 minute.
 const POINTS_SHOWN: usize = 30;
@@ -142,7 +142,7 @@ fn backup_rows(report: &Report) -> Rows {
             .map_or("nothing restorable yet".to_owned(), |time| {
                 format!(
                     "restorable until {}, {}",
-                    crate::archive::time::format(time),
+                    kelson_member::archive::time::format(time),
                     ago(report, time)
                 )
             });

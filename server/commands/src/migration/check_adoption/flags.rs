@@ -1,8 +1,8 @@
 //! Finds all mistakes in a member's settings. Startup reports only the first, so this removes the setting
 //! that causes each mistake, and loads the rest again.
 
-use crate::config::flags::{self, Support};
-use crate::config::{self, Ending, Settings};
+use kelson_member::config::flags::{self, Support};
+use kelson_member::config::{self, Ending, Settings};
 
 /// Most mistakes that are reported.
 const MISTAKES_MAX: usize = 32;

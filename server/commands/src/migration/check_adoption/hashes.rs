@@ -14,7 +14,7 @@ const ROUNDS_MAX: usize = 5;
 
 /// The result of a comparison.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Outcome {
+pub struct Outcome {
     /// Describes the members' hashes, if they have differed twice at one compact revision. A compaction can
     /// disturb a single hash of etcd 3.4 or 3.5.
     pub difference: Option<String>,
@@ -23,7 +23,7 @@ pub(crate) struct Outcome {
 }
 
 /// Compares `members`. `ask` returns the hash of a member at a revision, or at its current one for 0.
-pub(crate) async fn compare(members: &[u64], ask: impl AsyncFn(u64, i64) -> Option<Hash>) -> Outcome {
+pub async fn compare(members: &[u64], ask: impl AsyncFn(u64, i64) -> Option<Hash>) -> Outcome {
     let mut members = members.to_vec();
     let mut uncompared: BTreeSet<_> = members.iter().copied().collect();
     // Each round compares at the current revision of one member, the pivot. A lagging member can thus be

@@ -11,8 +11,8 @@ use kelson_storage::revision::LogPosition;
 
 use super::hashes;
 use super::peer::{self, Software};
-use crate::config::flags::releases::Release;
-use crate::import::adoption::{self, Source};
+use kelson_member::config::flags::releases::Release;
+use kelson_member::import::adoption::{self, Source};
 
 /// What the members have reported.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //! changes nothing.
 
 mod flags;
-pub(crate) mod hashes;
+pub mod hashes;
 mod members;
 mod peer;
 
@@ -18,24 +18,24 @@ use kelson_storage::error::Fault;
 use serde::{Deserialize, Serialize};
 
 use self::members::MemberFindings;
-pub(crate) use self::peer::Hash;
-use crate::base::clock::wall_time;
-use crate::base::key_text::printable;
-use crate::base::runtime::Runtime;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::output::{CommandError, print};
-use crate::config::flags::releases::Release;
-use crate::config::tls_policy::Policy;
-use crate::config::{Config, Settings};
-use crate::import::adoption::{self, Source, V2_KEYS};
-use crate::import::shadow_dir::ShadowDir;
-use crate::member::server::{gather, listeners};
-use crate::security::auth::Authenticator;
-use crate::security::tls::expiry;
-use crate::security::tls::peers::PeerTransport;
+pub use self::peer::Hash;
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::output::{CommandError, print};
+use kelson_member::base::clock::wall_time;
+use kelson_member::base::key_text::printable;
+use kelson_member::base::runtime::Runtime;
+use kelson_member::config::flags::releases::Release;
+use kelson_member::config::tls_policy::Policy;
+use kelson_member::config::{Config, Settings};
+use kelson_member::import::adoption::{self, Source, V2_KEYS};
+use kelson_member::import::shadow_dir::ShadowDir;
+use kelson_member::security::auth::Authenticator;
+use kelson_member::security::tls::expiry;
+use kelson_member::security::tls::peers::PeerTransport;
+use kelson_member::server::{gather, listeners};
 
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "check-adoption",
     synopsis: "[etcd's flags]",
     summary: "Report what would stop the move of a running etcd member.",
@@ -61,7 +61,7 @@ const READ_ATTEMPTS: usize = 5;
 
 /// Something that a check has found.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Finding {
+pub struct Finding {
     /// The name of the check, such as `flags`.
     pub topic: String,
     pub severity: Severity,
@@ -69,7 +69,7 @@ pub(crate) struct Finding {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) enum Severity {
+pub enum Severity {
     /// The migration would fail.
     Problem,
     /// A certificate has expired. The member still starts, and the certificate may be an unused one in a CA
@@ -124,10 +124,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
 
 /// Returns the findings for the member with these flags and variables. The hashes are left to the caller,
 /// because each member's check would make all members scan their data.
-pub(crate) fn findings_without_hashes(
-    arguments: &[String],
-    environment: &[(String, String)],
-) -> Vec<Finding> {
+pub fn findings_without_hashes(arguments: &[String], environment: &[(String, String)]) -> Vec<Finding> {
     let compares_hashes = false;
     let report = check(arguments, environment, compares_hashes);
     let finding = |topic: &str, severity, text| Finding {

@@ -11,7 +11,7 @@ use kelson_raft::network::transport::Transport;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::import::adoption::etcd_peer;
+use kelson_member::import::adoption::etcd_peer;
 
 /// Time limit for a response that takes no work.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ pub(super) enum Software {
 
 /// etcd's HashKV. Two hashes can be compared only if both revisions are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct Hash {
+pub struct Hash {
     /// The member's current revision, or the one that was requested.
     pub revision: i64,
     pub compact_revision: i64,

@@ -13,8 +13,8 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::outcome::Interruption;
-use crate::api::client::{Access, Client, Dialer, Reply, cause, within};
-use crate::cli::common::connection::ca_mistake;
+use crate::common::connection::ca_mistake;
+use kelson_member::api::client::{Access, Client, Dialer, Reply, cause, within};
 
 /// Largest response that is read, in bytes. etcd splits events at its request limit, and a range asks for few
 /// keys.

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::client::{Etcd, Received};
 use super::outcome::{Interruption, warn};
-use crate::import::replay::Replay;
-use crate::import::shadow_dir::ShadowDir;
+use kelson_member::import::replay::Replay;
+use kelson_member::import::shadow_dir::ShadowDir;
 
 /// The shortest lease under etcd's default election timeout, in seconds. An adoption checks it against the
 /// real one.
@@ -77,7 +77,7 @@ fn convert(snapshot: &Path, database: &Path) -> Result<Replay, Fault> {
 /// Returns a function that shows how many of `total` bytes are done: as a bar on a terminal, and else in
 /// lines.
 fn progress(label: &'static str, total: u64) -> impl FnMut(u64) {
-    let mut bar = crate::cli::common::progress::bar(label, total);
+    let mut bar = crate::common::progress::bar(label, total);
     let is_terminal = io::stderr().is_terminal();
     let mut next_line = Instant::now();
     let mut next_mib = 0;

@@ -15,7 +15,7 @@ use tonic::Streaming;
 
 use super::client::{ALL, Etcd, Received, revision_of};
 use super::outcome::Interruption;
-use crate::base::key_text;
+use kelson_member::base::key_text;
 
 /// Time without an event after which etcd is asked whether it has that revision.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -20,8 +20,8 @@ use super::log::{self, Log};
 use super::metrics::{Metrics, Phase};
 use super::options::Options;
 use super::outcome::{Event, Interruption, say};
-use crate::import::replay::{Doubt, Replay};
-use crate::import::shadow_dir::{Anchor, ShadowDir, State};
+use kelson_member::import::replay::{Doubt, Replay};
+use kelson_member::import::shadow_dir::{Anchor, ShadowDir, State};
 
 /// Most entries that are replayed between two comparisons.
 const BATCH_ENTRIES: usize = 1000;

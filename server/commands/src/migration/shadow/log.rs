@@ -11,7 +11,7 @@ use kelson_storage::etcd::wal::{Follower, Payload};
 use kelson_storage::revision::LogPosition;
 
 use super::outcome::Interruption;
-use crate::import::shadow_dir::Anchor;
+use kelson_member::import::shadow_dir::Anchor;
 
 /// How many entries before a new copy's last are searched for an anchor. A smaller number is tried if etcd
 /// lacks them.

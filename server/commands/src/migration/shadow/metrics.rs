@@ -14,9 +14,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::base::clock::wall_time;
-use crate::config::urls::Url;
-use crate::frontend::metrics::Text;
+use kelson_member::base::clock::wall_time;
+use kelson_member::config::urls::Url;
+use kelson_member::frontend::metrics::Text;
 
 /// Most connections at a time on one listener.
 const CONNECTIONS_MAX: usize = 16;

@@ -25,15 +25,15 @@ use tokio_util::sync::CancellationToken;
 use self::client::Etcd;
 use self::metrics::{Metrics, Phase};
 use self::options::Options;
-pub(crate) use self::outcome::{EVENTS_VARIABLE, Event};
-use crate::base::blocking::spawn_blocking;
-use crate::base::runtime::Runtime;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::connection;
-use crate::cli::common::output::CommandError;
-use crate::member::server::signals::Signals;
+pub use self::outcome::{EVENTS_VARIABLE, Event};
+use crate::common::command::{Command, Takes};
+use crate::common::connection;
+use crate::common::output::CommandError;
+use kelson_member::base::blocking::spawn_blocking;
+use kelson_member::base::runtime::Runtime;
+use kelson_member::server::signals::Signals;
 
-pub(crate) const COMMAND: Command = Command {
+pub const COMMAND: Command = Command {
     name: "shadow",
     synopsis: "--etcd-data-dir DIR --data-dir DIR [flags]",
     summary: "Follow a running etcd member, and compare Kelson's results with its.",

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::api::client::Access;
-use crate::cli::common::arguments::{Arguments, plain};
-use crate::cli::common::connection;
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::config::flags::quantity;
-use crate::config::urls::Url;
+use crate::common::arguments::{Arguments, plain};
+use crate::common::connection;
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
+use kelson_member::api::client::Access;
+use kelson_member::config::flags::quantity;
+use kelson_member::config::urls::Url;
 
 #[rustfmt::skip]
 pub(super) const FLAGS: &[Flag] = &[

@@ -54,11 +54,11 @@ impl From<ReadError> for Interruption {
 
 /// If this variable is set, the shadow also prints each [`Event`] as a line of JSON. The agent of
 /// `kelson cluster adopt` sets it.
-pub(crate) const EVENTS_VARIABLE: &str = "KELSON_SHADOW_EVENTS";
+pub const EVENTS_VARIABLE: &str = "KELSON_SHADOW_EVENTS";
 
 /// What a shadow reports to the program that has started it.
 #[derive(Deserialize, Serialize)]
-pub(crate) enum Event {
+pub enum Event {
     /// A comparison has found the copy equal to etcd's data.
     Equal { revision: u64 },
 }
@@ -81,6 +81,6 @@ pub(super) fn warn(line: &str) {
     let _ = writeln!(
         io::stderr(),
         "kelson shadow: {}",
-        crate::base::key_text::printable(line)
+        kelson_member::base::key_text::printable(line)
     );
 }

@@ -12,9 +12,9 @@ use super::follow::Shadow;
 use super::metrics::{Metrics, Phase};
 use super::options::Options;
 use super::outcome::{Interruption, say, warn};
-use crate::cli::common::output::CommandError;
-use crate::import::replay::Replay;
-use crate::import::shadow_dir::{ShadowDir, State};
+use crate::common::output::CommandError;
+use kelson_member::import::replay::Replay;
+use kelson_member::import::shadow_dir::{ShadowDir, State};
 
 /// Pause before etcd is called again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

@@ -6,17 +6,17 @@ use std::io::Write;
 use anyhow::anyhow;
 
 use super::shared::{self, BINARY, CONNECTION, CONSENT};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::{DesiredMember, Layout, MemberLocation, Scope};
-use crate::cli::deployment::cluster::run::{Consent, Run};
-use crate::cli::deployment::cluster::world::{Goal, Intent, Restarts};
-use crate::cli::deployment::setup::trust_log::{self, Change};
-use crate::cli::deployment::setup::{env_file, environment};
-use crate::config::flags::{self, quantity};
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::{DesiredMember, Layout, MemberLocation, Scope};
+use crate::cluster::run::{Consent, Run};
+use crate::cluster::world::{Goal, Intent, Restarts};
+use crate::setup::trust_log::{self, Change};
+use crate::setup::{env_file, environment};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
+use kelson_member::config::flags::{self, quantity};
 
 #[rustfmt::skip]
 pub(super) const APPLY: Command = Command {

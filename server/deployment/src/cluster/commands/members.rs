@@ -6,21 +6,21 @@ use std::io::Write;
 use anyhow::{Context, anyhow};
 
 use super::shared::{self, CONNECTION, CONSENT};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::{self, Layout, MemberLocation, Scope};
-use crate::cli::deployment::cluster::preflight;
-use crate::cli::deployment::cluster::run::Run;
-use crate::cli::deployment::cluster::world::{Goal, Intent};
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::names::MemberAddress;
-use crate::cli::deployment::setup::server_names::{self, ServerNames};
-use crate::cli::deployment::setup::syntax_error;
-use crate::cli::deployment::setup::trust_log::{self, Change, Log};
-use crate::cli::deployment::setup::{environment, members};
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::{self, Layout, MemberLocation, Scope};
+use crate::cluster::preflight;
+use crate::cluster::run::Run;
+use crate::cluster::world::{Goal, Intent};
+use crate::setup::directory::Directory;
+use crate::setup::names::MemberAddress;
+use crate::setup::server_names::{self, ServerNames};
+use crate::setup::syntax_error;
+use crate::setup::trust_log::{self, Change, Log};
+use crate::setup::{environment, members};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
 
 #[rustfmt::skip]
 pub(super) const ADD: Command = Command {

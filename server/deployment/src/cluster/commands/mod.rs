@@ -12,10 +12,10 @@ mod rotate_ca;
 mod rotate_key;
 mod shared;
 
-use crate::cli::common::command::{Command, Takes};
+use kelson_commands::common::command::{Command, Takes};
 
 #[rustfmt::skip]
-pub(crate) const GROUP: Command = Command {
+pub const GROUP: Command = Command {
     name: "cluster",
     synopsis: "COMMAND DIR [flags]",
     summary: "Install, change, upgrade or recover a cluster, over SSH.",

@@ -6,18 +6,18 @@ use std::io::Write;
 use anyhow::bail;
 
 use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::record::Record;
-use crate::cli::deployment::cluster::desired::{self, Layout, MemberLocation, Scope};
-use crate::cli::deployment::cluster::observe::Site;
-use crate::cli::deployment::cluster::run::Run;
-use crate::cli::deployment::cluster::world::{Data, Goal, Intent, Recovery};
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::names::MemberAddress;
-use crate::cli::deployment::setup::{members, syntax_error};
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::record::Record;
+use crate::cluster::desired::{self, Layout, MemberLocation, Scope};
+use crate::cluster::observe::Site;
+use crate::cluster::run::Run;
+use crate::cluster::world::{Data, Goal, Intent, Recovery};
+use crate::setup::directory::Directory;
+use crate::setup::names::MemberAddress;
+use crate::setup::{members, syntax_error};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::output::CommandError;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -5,15 +5,15 @@ use std::io::Write;
 use anyhow::{anyhow, bail};
 
 use super::shared::{self, CONNECTION, CONSENT};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::{DesiredMember, Layout, Scope};
-use crate::cli::deployment::cluster::remote::facts::own_boot_id;
-use crate::cli::deployment::cluster::run::Run;
-use crate::cli::deployment::cluster::world::{Goal, Intent, Restarts};
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::{DesiredMember, Layout, Scope};
+use crate::cluster::remote::facts::own_boot_id;
+use crate::cluster::run::Run;
+use crate::cluster::world::{Goal, Intent, Restarts};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

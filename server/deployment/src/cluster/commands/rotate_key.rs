@@ -6,16 +6,16 @@ use std::io::Write;
 use anyhow::{Context, bail};
 
 use super::shared::{self, CONNECTION, CONSENT};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::{Layout, Scope};
-use crate::cli::deployment::cluster::run::{Consent, Run, tell};
-use crate::cli::deployment::cluster::world::{Goal, Intent, Reach};
-use crate::cli::deployment::setup::data_keys;
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::secrets::new_data_key;
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::{Layout, Scope};
+use crate::cluster::run::{Consent, Run, tell};
+use crate::cluster::world::{Goal, Intent, Reach};
+use crate::setup::data_keys;
+use crate::setup::directory::Directory;
+use crate::setup::secrets::new_data_key;
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::output::CommandError;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -1,21 +1,19 @@
 //! The flags that the subcommands share, and the functions that build a [`Cluster`] from a cluster's
 //! directory.
 
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::connection::{self, warn_of_wrong_dates};
-use crate::cli::common::flag::{ETCDCTL, Flag};
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
-use crate::cli::deployment::cluster::desired::record::Record;
-use crate::cli::deployment::cluster::desired::{
-    self, Credentials, DesiredMember, Layout, MemberLocation, Scope,
-};
-use crate::cli::deployment::cluster::run::Consent;
-use crate::cli::deployment::cluster::world::Intent;
-use crate::cli::deployment::setup::cluster_env::ClusterEnv;
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::{directory_operand, environment, members, renewal, scripts};
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::binary::{Binary, Recipients};
+use crate::cluster::desired::record::Record;
+use crate::cluster::desired::{self, Credentials, DesiredMember, Layout, MemberLocation, Scope};
+use crate::cluster::run::Consent;
+use crate::cluster::world::Intent;
+use crate::setup::cluster_env::ClusterEnv;
+use crate::setup::directory::Directory;
+use crate::setup::{directory_operand, environment, members, renewal, scripts};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::connection::{self, warn_of_wrong_dates};
+use kelson_commands::common::flag::{ETCDCTL, Flag};
+use kelson_commands::common::output::CommandError;
 
 /// The flags that decide whether a command changes anything.
 #[rustfmt::skip]

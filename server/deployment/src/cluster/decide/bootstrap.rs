@@ -18,7 +18,7 @@
 //! member's report shows an earlier start.
 
 use super::situation::{Reachable, Situation};
-use crate::cli::deployment::cluster::world::{Condition, Data, Next, Reach, Restarts, Role, Step};
+use crate::cluster::world::{Condition, Data, Next, Reach, Restarts, Role, Step};
 
 /// Returns the step that writes the bootstrap record, if the cluster directory has none although the cluster
 /// has already run. This rule precedes every deployment of files, so that no machine gets settings with which

@@ -6,7 +6,7 @@
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{outcome, quorum, restarts};
-use crate::cli::deployment::cluster::world::{Condition, Fallback, Intent, Next, Restarts, Step};
+use crate::cluster::world::{Condition, Fallback, Intent, Next, Restarts, Step};
 
 /// Rolls back and ends the run once a change has made a member fail, because the next member would fail too.
 ///

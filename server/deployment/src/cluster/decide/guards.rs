@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::situation::Situation;
 use super::{bootstrap, recovery};
-use crate::cli::deployment::cluster::world::{Entry, Intent, Reach, Recovery, Restarts, View};
+use crate::cluster::world::{Entry, Intent, Reach, Recovery, Restarts, View};
 
 /// Returns why the run must not continue, if there is a reason.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {

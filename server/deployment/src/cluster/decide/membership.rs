@@ -7,7 +7,7 @@
 use super::quorum::{can_spare, connected_voters, majority, serving_without, voter_count};
 use super::situation::{Reachable, Situation, Standing};
 use super::{outcome, restarts};
-use crate::cli::deployment::cluster::world::{Condition, Entry, Intent, Role, Step, Suffrage};
+use crate::cluster::world::{Condition, Entry, Intent, Role, Step, Suffrage};
 
 /// Returns the next change of the membership that is safe now, or the step that clears a machine for it.
 pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {

@@ -7,7 +7,7 @@
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, quorum};
-use crate::cli::deployment::cluster::world::{
+use crate::cluster::world::{
     Condition, Data, Entry, HostState, Intent, Machine, Next, Reach, Restarts, Suffrage,
 };
 

@@ -6,7 +6,7 @@
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, quorum};
-use crate::cli::deployment::cluster::world::{Data, Entry, Fallback, Intent, Recovery, Step};
+use crate::cluster::world::{Data, Entry, Fallback, Intent, Recovery, Step};
 
 /// Panics unless `step` is safe in `situation`.
 pub(super) fn assert_safe(situation: &Situation<'_>, step: &Step) {

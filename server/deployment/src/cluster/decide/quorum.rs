@@ -4,7 +4,7 @@
 //! each such machine. Two concurrent runs therefore never both count a quorum, and never each stop a member.
 
 use super::situation::{Reachable, Situation};
-use crate::cli::deployment::cluster::world::{Condition, Entry, Intent, Role, Suffrage, View};
+use crate::cluster::world::{Condition, Entry, Intent, Role, Suffrage, View};
 
 /// Returns the size of a quorum among `voters`.
 pub(super) fn majority(voters: usize) -> usize {

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use super::outcome;
 use super::quorum::{majority, possibly_serving, voter_count, votes};
 use super::situation::{Reachable, Situation};
-use crate::cli::deployment::cluster::world::{
+use crate::cluster::world::{
     Condition, Data, Entry, HostState, Intent, Machine, Next, Recovery, Role, Step, Suffrage, View,
 };
 

@@ -6,7 +6,7 @@
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, outcome, quorum};
-use crate::cli::deployment::cluster::world::{Condition, Intent, Machine, Next, Restarts, Step};
+use crate::cluster::world::{Condition, Intent, Machine, Next, Restarts, Step};
 
 /// Whether a running member is still to be restarted in this run.
 pub(super) fn is_due(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {

@@ -1,8 +1,6 @@
 //! [`Situation`]: the inputs of a decision, and how the machines relate to the cluster's member list.
 
-use crate::cli::deployment::cluster::world::{
-    Data, Entry, Goal, HostState, Intent, Machine, Recovery, RunState, View, World,
-};
+use crate::cluster::world::{Data, Entry, Goal, HostState, Intent, Machine, Recovery, RunState, View, World};
 
 /// The inputs of one decision.
 pub(super) struct Situation<'a> {
@@ -77,7 +75,7 @@ impl<'a> Situation<'a> {
     }
 
     /// Returns the run's `restore` or `recover`, until
-    /// [`Step::Switch`](crate::cli::deployment::cluster::world::Step::Switch) has ended its first half.
+    /// [`Step::Switch`](crate::cluster::world::Step::Switch) has ended its first half.
     pub(super) fn pending_recovery(&self) -> Option<&'a Recovery> {
         match self.run_state.has_switched {
             true => None,

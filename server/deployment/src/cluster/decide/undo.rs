@@ -9,7 +9,7 @@
 
 use super::delivery::has_failed;
 use super::situation::{Reachable, Situation};
-use crate::cli::deployment::cluster::world::{Data, Goal, Intent, RunState, Step, World};
+use crate::cluster::world::{Data, Goal, Intent, RunState, Step, World};
 
 /// Returns the steps that start the members which a failed run has stopped, if it has changed no data.
 /// `before` is the world in which the run has begun.

@@ -6,9 +6,9 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow, bail};
 
-use crate::base::version::{RELEASE_BUILD, TUNED_BUILD, UNOPTIMIZED_BUILD};
-use crate::cli::deployment::setup::digest::sha256_hex_of_file;
-use crate::config::flags::usage;
+use crate::setup::digest::sha256_hex_of_file;
+use kelson_member::base::version::{RELEASE_BUILD, TUNED_BUILD, UNOPTIMIZED_BUILD};
+use kelson_member::config::flags::usage;
 
 /// The machines that get the binary.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 
-use crate::config::tls::{KeyPairFiles, Security, TlsSettings};
-use crate::security::tls::{Acceptor, Policy};
+use kelson_member::config::tls::{KeyPairFiles, Security, TlsSettings};
+use kelson_member::security::tls::{Acceptor, Policy};
 
 /// The name of a file in a member's directory, and its contents.
 type NamedFile<'a> = (&'a String, &'a Vec<u8>);

@@ -8,13 +8,13 @@ use time::OffsetDateTime;
 
 use super::Layout;
 use super::certificates::private_directory;
-use crate::api::client::Access;
-use crate::base::escape::hex;
-use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::cluster_env::{ClusterEnv, file_at_top};
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::rotation::Rotation;
-use crate::config::tls::KeyPairFiles;
+use crate::setup::certificate::Certificate;
+use crate::setup::cluster_env::{ClusterEnv, file_at_top};
+use crate::setup::directory::Directory;
+use crate::setup::rotation::Rotation;
+use kelson_member::api::client::Access;
+use kelson_member::base::escape::hex;
+use kelson_member::config::tls::KeyPairFiles;
 
 /// The files that `cluster.env` names, with the changes that are planned for them.
 pub(crate) struct Credentials {

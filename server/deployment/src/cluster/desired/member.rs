@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 
 use super::{MemberLocation, certificates};
-use crate::base::encryption::KeySource;
-use crate::cli::deployment::cluster::world::Role;
-use crate::cli::deployment::setup::contradictions::{self, Contradiction};
-use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
-use crate::cli::deployment::setup::env_file::{self, Variables};
-use crate::cli::deployment::setup::environment::is_loopback;
-use crate::cli::deployment::setup::settings::{self, Files, Sources, Unit, delivered_path};
-use crate::cli::deployment::setup::trust_log::{self, Log};
-use crate::cli::deployment::setup::{clients, data_keys};
-use crate::config::Settings;
-use crate::config::diagnostics::Note;
-use crate::config::flags::{self, quantity, suggest};
-use crate::config::urls::Url;
+use crate::cluster::world::Role;
+use crate::setup::contradictions::{self, Contradiction};
+use crate::setup::directory::{Directory, MEMBER_SETTINGS};
+use crate::setup::env_file::{self, Variables};
+use crate::setup::environment::is_loopback;
+use crate::setup::settings::{self, Files, Sources, Unit, delivered_path};
+use crate::setup::trust_log::{self, Log};
+use crate::setup::{clients, data_keys};
+use kelson_member::base::encryption::KeySource;
+use kelson_member::config::Settings;
+use kelson_member::config::diagnostics::Note;
+use kelson_member::config::flags::{self, quantity, suggest};
+use kelson_member::config::urls::Url;
 
 /// The URLs at which this program calls a member.
 #[derive(Clone)]

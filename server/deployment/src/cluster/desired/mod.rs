@@ -15,14 +15,14 @@ pub(super) use self::credentials::Credentials;
 pub(super) use self::member::{ClientUrls, DesiredMember, checked_address};
 pub(super) use self::scope::Scope;
 use super::world::Role;
-use crate::base::escape::shell_word;
-use crate::cli::common::output::say;
-use crate::cli::deployment::setup::cluster_env::{self, ClusterEnv};
-use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
-use crate::cli::deployment::setup::environment::{self, INITIAL_CLUSTER, listed_peers};
-use crate::cli::deployment::setup::init::ARCHIVE_KEY;
-use crate::cli::deployment::setup::names::check_login;
-use crate::cli::deployment::setup::settings;
+use crate::setup::cluster_env::{self, ClusterEnv};
+use crate::setup::directory::{Directory, MEMBER_SETTINGS};
+use crate::setup::environment::{self, INITIAL_CLUSTER, listed_peers};
+use crate::setup::init::ARCHIVE_KEY;
+use crate::setup::names::check_login;
+use crate::setup::settings;
+use kelson_commands::common::output::say;
+use kelson_member::base::escape::shell_word;
 
 /// The files of the directory that must never reach a machine.
 const WORKSTATION_KEYS: [&str; 3] = ["peer-ca.key", "client-ca.key", ARCHIVE_KEY];

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::deployment::cluster::world::{HostState, Identity, Intent, Machine, World};
-use crate::cli::deployment::host_migration::protocol::Server;
-use crate::cli::deployment::setup::environment::{INITIAL_CLUSTER, listed_peers};
-use crate::cli::migration::check_adoption::Hash;
-use crate::config::ids;
-use crate::config::urls::Url;
+use crate::cluster::world::{HostState, Identity, Intent, Machine, World};
+use crate::host_migration::protocol::Server;
+use crate::setup::environment::{INITIAL_CLUSTER, listed_peers};
+use kelson_commands::migration::check_adoption::Hash;
+use kelson_member::config::ids;
+use kelson_member::config::urls::Url;
 
 const FILE: &str = "unfinished.json";
 

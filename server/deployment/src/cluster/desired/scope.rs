@@ -4,10 +4,10 @@
 //! else the copy of the directory has, which may be outdated or half edited.
 
 use super::DesiredMember;
-use crate::cli::deployment::setup::environment::{INITIAL_CLUSTER, URL_SETTINGS};
-use crate::cli::deployment::setup::members::OWN_FILES;
-use crate::cli::deployment::setup::trust_log::Change;
-use crate::cli::deployment::setup::{clients, revocation};
+use crate::setup::environment::{INITIAL_CLUSTER, URL_SETTINGS};
+use crate::setup::members::OWN_FILES;
+use crate::setup::trust_log::Change;
+use crate::setup::{clients, revocation};
 
 /// What a machine gets from the directory. One that lacks the member's settings, or whose member is
 /// re-created, always gets everything. Every scope also includes new revocations.

@@ -9,8 +9,8 @@
 //! * The node is unreachable, or the user interrupts the run. Then the run prints how to do it by hand.
 
 use super::fleet::Fleet;
-use crate::cli::deployment::cluster::run::tell;
-use crate::cli::deployment::host_migration::protocol::{ApiServer, Request, State};
+use crate::cluster::run::tell;
+use crate::host_migration::protocol::{ApiServer, Request, State};
 
 fn is_parked(state: &State) -> bool {
     state.api_server == ApiServer::Parked

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::fleet::{Fleet, Site};
 use super::hashes;
-use crate::cli::deployment::host_migration::protocol::{Findings, Manager, Request, Server, State, Survey};
-use crate::cli::migration::check_adoption::Hash;
-use crate::frontend::status_page::units;
+use crate::host_migration::protocol::{Findings, Manager, Request, Server, State, Survey};
+use kelson_commands::migration::check_adoption::Hash;
+use kelson_member::frontend::status_page::units;
 
 /// What the checks of all machines have found.
 #[derive(Default)]

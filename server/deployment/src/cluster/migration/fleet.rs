@@ -7,18 +7,18 @@ use anyhow::{anyhow, bail};
 use tokio::time::Instant;
 
 use super::decide::{Machine, World};
-use crate::base::key_text::printable;
-use crate::cli::common::output::say;
-use crate::cli::deployment::cluster::desired::binary::Binary;
-use crate::cli::deployment::cluster::desired::checked_address;
-use crate::cli::deployment::cluster::remote::agent::Agent;
-use crate::cli::deployment::cluster::remote::machine::{Remote, open_all};
-use crate::cli::deployment::cluster::remote::{concurrently, ssh};
-use crate::cli::deployment::host_migration::protocol::{
+use crate::cluster::desired::binary::Binary;
+use crate::cluster::desired::checked_address;
+use crate::cluster::remote::agent::Agent;
+use crate::cluster::remote::machine::{Remote, open_all};
+use crate::cluster::remote::{concurrently, ssh};
+use crate::host_migration::protocol::{
     API_SERVER_MANIFEST, ApiServer, Data, KUBELET_TIMEOUT, Listed, Manager, Options,
     PARKED_API_SERVER_MANIFEST, Request, Roster, Server, State, Trace,
 };
-use crate::config::urls::Url;
+use kelson_commands::common::output::say;
+use kelson_member::base::key_text::printable;
+use kelson_member::config::urls::Url;
 
 /// How long a cluster may go without progress, besides three election timeouts.
 const PATIENCE: Duration = Duration::from_secs(15);

@@ -6,8 +6,8 @@ use anyhow::{Context, bail};
 use futures::FutureExt;
 
 use super::fleet::Fleet;
-use crate::cli::deployment::host_migration::protocol::Request;
-use crate::cli::migration::check_adoption::{Hash, hashes};
+use crate::host_migration::protocol::Request;
+use kelson_commands::migration::check_adoption::{Hash, hashes};
 
 /// Has each member hash its data, one at a time, because that delays the member's writes. Returns a hash
 /// that two scans have given, unless compactions have kept that from happening.

@@ -3,10 +3,10 @@
 use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, Once};
 
-use crate::base::key_text::printable;
-use crate::base::runtime::Runtime;
-use crate::cli::common::output::say;
-use crate::member::server::signals::{Signals, end_by_received_signal};
+use kelson_commands::common::output::say;
+use kelson_member::base::key_text::printable;
+use kelson_member::base::runtime::Runtime;
+use kelson_member::server::signals::{Signals, end_by_received_signal};
 
 /// The lines to print. Signal handlers belong to the process, so this does too.
 static ADVICE: Mutex<Vec<String>> = Mutex::new(Vec::new());

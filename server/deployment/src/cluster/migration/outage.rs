@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::fleet::Fleet;
-use crate::cli::deployment::host_migration::protocol::{ApiServer, Findings, Server};
+use crate::host_migration::protocol::{ApiServer, Findings, Server};
 
 const MIB: u64 = 1 << 20;
 

@@ -13,16 +13,16 @@ use tokio::time::Instant;
 use super::decide::{Memory, Next, Outcome, Step, World, decide};
 use super::fleet::{Fleet, Site, api_server_advice};
 use super::{api_servers, checks, interruption};
-use crate::backup::file::SnapshotFile;
-use crate::cli::common::progress::{self, Counted};
-use crate::cli::deployment::cluster::desired::record::{MigrationRecord, Record};
-use crate::cli::deployment::cluster::remote::agent::RunningShadow;
-use crate::cli::deployment::cluster::remote::pause;
-use crate::cli::deployment::cluster::run::tell;
-use crate::cli::deployment::host_migration::protocol::{Log, Manager, Preparation, Request, Server, State};
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::env_file::Variables;
-use crate::cli::migration::check_adoption::Hash;
+use crate::cluster::desired::record::{MigrationRecord, Record};
+use crate::cluster::remote::agent::RunningShadow;
+use crate::cluster::remote::pause;
+use crate::cluster::run::tell;
+use crate::host_migration::protocol::{Log, Manager, Preparation, Request, Server, State};
+use crate::setup::directory::Directory;
+use crate::setup::env_file::Variables;
+use kelson_commands::common::progress::{self, Counted};
+use kelson_commands::migration::check_adoption::Hash;
+use kelson_member::backup::file::SnapshotFile;
 
 /// How often a run says that it still works or waits.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);

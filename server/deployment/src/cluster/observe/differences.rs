@@ -9,20 +9,20 @@ use super::health::RunningKey;
 use super::ownership::has_own_settings;
 use super::target::FORCE;
 use super::validity;
-use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::cluster::remote::machine::Delivery;
-use crate::cli::deployment::cluster::world::{ANOTHER_BINARY, Data, THE_BINARY};
-use crate::cli::deployment::setup::clients::{self, Issued};
-use crate::cli::deployment::setup::digest::sha256_hex;
-use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
-use crate::cli::deployment::setup::env_file::{Variables, changed_names};
-use crate::cli::deployment::setup::environment::CLUSTER_STATE;
-use crate::cli::deployment::setup::rotation::Stage;
-use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
-use crate::cli::deployment::setup::trust_log::{self, Change, Log};
-use crate::cli::deployment::setup::{data_keys, revocation};
-use crate::config::flags;
+use crate::cluster::desired::{DesiredMember, Scope};
+use crate::cluster::remote::facts::Facts;
+use crate::cluster::remote::machine::Delivery;
+use crate::cluster::world::{ANOTHER_BINARY, Data, THE_BINARY};
+use crate::setup::clients::{self, Issued};
+use crate::setup::digest::sha256_hex;
+use crate::setup::directory::MEMBER_SETTINGS;
+use crate::setup::env_file::{Variables, changed_names};
+use crate::setup::environment::CLUSTER_STATE;
+use crate::setup::rotation::Stage;
+use crate::setup::settings::CONFIG_DIRECTORY;
+use crate::setup::trust_log::{self, Change, Log};
+use crate::setup::{data_keys, revocation};
+use kelson_member::config::flags;
 
 /// The variables that matter only for a member's first start on its data, so that changing them needs no
 /// restart.

@@ -3,13 +3,13 @@
 //! The difference between the last two matters for safety. A member that reports that it does not serve can
 //! be restarted without harm. A member without a usable response may still be part of the quorum.
 
-use crate::base::problem_kind::ProblemKind;
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::remote::api::Answer;
-use crate::cli::deployment::cluster::world::{Condition, Entry, Identity, Suffrage, View};
-use crate::cli::deployment::setup::data_keys;
-use crate::frontend::http::wait::Reason;
-use crate::frontend::status_page::report::{self, Report};
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::remote::api::Answer;
+use crate::cluster::world::{Condition, Entry, Identity, Suffrage, View};
+use crate::setup::data_keys;
+use kelson_member::base::problem_kind::ProblemKind;
+use kelson_member::frontend::http::wait::Reason;
+use kelson_member::frontend::status_page::report::{self, Report};
 
 /// The state of one member.
 #[derive(Default)]

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::cluster::world::{Data, Entry, Suffrage};
-use crate::cli::deployment::setup::digest::sha256_hex;
-use crate::cli::deployment::setup::environment::{CLUSTER_STATE, CLUSTER_TOKEN, listed_peers};
-use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::settings::ETCD_UNIT_FILE;
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::remote::facts::Facts;
+use crate::cluster::world::{Data, Entry, Suffrage};
+use crate::setup::digest::sha256_hex;
+use crate::setup::environment::{CLUSTER_STATE, CLUSTER_TOKEN, listed_peers};
+use crate::setup::secrets::CLUSTER_ID_FILE;
+use crate::setup::settings::ETCD_UNIT_FILE;
 
 /// Returns the cluster ids in the data of the machines that have this cluster's settings.
 pub(super) fn own_clusters<'a>(

@@ -7,8 +7,8 @@ use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
 use super::health::{Health, Work};
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::cluster::world::Condition;
+use crate::cluster::remote::facts::Facts;
+use crate::cluster::world::Condition;
 
 /// How long a member must be in one condition before the run relies on it. An election takes about 1 s by
 /// default.

@@ -13,13 +13,13 @@ use std::path::Path;
 use super::target::is_flag_of_unit;
 use super::unconfirmed::Unconfirmed;
 use super::validity::installed_certificate;
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::remote::facts::{CERTIFICATE_BYTES_MAX, Facts};
-use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
-use crate::cli::deployment::setup::environment::with_setting;
-use crate::cli::deployment::setup::revocation;
-use crate::cli::deployment::setup::settings::delivered_path;
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::remote::facts::{CERTIFICATE_BYTES_MAX, Facts};
+use crate::setup::certificate::Certificate;
+use crate::setup::directory::MEMBER_SETTINGS;
+use crate::setup::environment::with_setting;
+use crate::setup::revocation;
+use crate::setup::settings::delivered_path;
 
 /// Whether a run re-creates the member of a machine that has that member's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 //! [`Revocations`]: finds the members that still accept a revoked client. No I/O.
 
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::setup::digest::sha256_hex;
-use crate::cli::deployment::setup::revocation;
-use crate::cli::deployment::setup::trust_log::Log;
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::remote::facts::Facts;
+use crate::setup::digest::sha256_hex;
+use crate::setup::revocation;
+use crate::setup::trust_log::Log;
 
 /// The log lines of all revocations that a run knows.
 #[derive(Default)]

@@ -23,16 +23,16 @@ use super::recreation::{self, Recreation};
 use super::revocations::Revocations;
 use super::unconfirmed::Unconfirmed;
 use super::{ownership, start, target};
-use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
-use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember, Scope};
-use crate::cli::deployment::cluster::remote::api::Api;
-use crate::cli::deployment::cluster::remote::facts::{Facts, own_boot_id};
-use crate::cli::deployment::cluster::remote::machine::{Delivery, Remote};
-use crate::cli::deployment::cluster::world::{Condition, Data, Fallback, HostState, Intent, View};
-use crate::cli::deployment::setup::contradictions::Repair;
-use crate::cli::deployment::setup::environment::{self, PEER_URLS};
-use crate::config::urls::Url;
-use crate::frontend::status_page::report::Report;
+use crate::cluster::desired::binary::{Binary, Recipients};
+use crate::cluster::desired::{ClientUrls, DesiredMember, Scope};
+use crate::cluster::remote::api::Api;
+use crate::cluster::remote::facts::{Facts, own_boot_id};
+use crate::cluster::remote::machine::{Delivery, Remote};
+use crate::cluster::world::{Condition, Data, Fallback, HostState, Intent, View};
+use crate::setup::contradictions::Repair;
+use crate::setup::environment::{self, PEER_URLS};
+use kelson_member::config::urls::Url;
+use kelson_member::frontend::status_page::report::Report;
 
 /// What all sites of a run share.
 pub(crate) struct Context<'a> {

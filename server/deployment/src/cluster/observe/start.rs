@@ -1,9 +1,9 @@
 //! Finds what would keep a member from serving after a start. No I/O.
 
 use super::validity;
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::remote::facts::Facts;
+use crate::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 
 /// Returns why `member` could not start on its machine, with the remedy. `directory` is the path of the
 /// cluster directory, quoted for a shell.

@@ -9,17 +9,17 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use crate::base::key_text::bounded;
-use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::setup::clients::{self, Issued};
-use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
-use crate::cli::deployment::setup::env_file::{changed_names, parse_leniently};
-use crate::cli::deployment::setup::environment::{CLUSTER_STATE, with_setting};
-use crate::cli::deployment::setup::revocation;
-use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::settings::{Files, delivered_path};
-use crate::cli::deployment::setup::trust_log::{self, Change};
+use crate::cluster::desired::{DesiredMember, Scope};
+use crate::cluster::remote::facts::Facts;
+use crate::setup::clients::{self, Issued};
+use crate::setup::directory::MEMBER_SETTINGS;
+use crate::setup::env_file::{changed_names, parse_leniently};
+use crate::setup::environment::{CLUSTER_STATE, with_setting};
+use crate::setup::revocation;
+use crate::setup::secrets::CLUSTER_ID_FILE;
+use crate::setup::settings::{Files, delivered_path};
+use crate::setup::trust_log::{self, Change};
+use kelson_member::base::key_text::bounded;
 
 /// The variable with which `recover` starts its survivor once.
 pub(crate) const FORCE: &str = "ETCD_FORCE_NEW_CLUSTER";

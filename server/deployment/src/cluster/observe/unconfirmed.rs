@@ -19,16 +19,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::target::FORCE;
-use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::cluster::world::Intent;
-use crate::cli::deployment::setup::digest::sha256_hex;
-use crate::cli::deployment::setup::directory::MEMBER_SETTINGS;
-use crate::cli::deployment::setup::environment::PEER_URLS;
-use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, delivered_path};
-use crate::cli::deployment::setup::trust_log::{self, Change};
-use crate::cli::deployment::setup::{certificate, revocation};
+use crate::cluster::desired::{DesiredMember, Scope};
+use crate::cluster::remote::facts::Facts;
+use crate::cluster::world::Intent;
+use crate::setup::digest::sha256_hex;
+use crate::setup::directory::MEMBER_SETTINGS;
+use crate::setup::environment::PEER_URLS;
+use crate::setup::secrets::CLUSTER_ID_FILE;
+use crate::setup::settings::{DEFAULT_DATA_DIR, delivered_path};
+use crate::setup::trust_log::{self, Change};
+use crate::setup::{certificate, revocation};
 
 /// The variables that say where a member and its data are, and which role it has. The commands plan with the
 /// cluster directory's values of these.

@@ -7,14 +7,14 @@
 
 use super::differences::may_show;
 use super::target::incompletely_revoked_client;
-use crate::base::escape::shell_word;
-use crate::cli::deployment::cluster::desired::{DesiredMember, Scope};
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::cluster::world::View;
-use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::digest::sha256_hex;
-use crate::cli::deployment::setup::trust_log::Change;
-use crate::cli::deployment::setup::{data_keys, revocation};
+use crate::cluster::desired::{DesiredMember, Scope};
+use crate::cluster::remote::facts::Facts;
+use crate::cluster::world::View;
+use crate::setup::certificate::Certificate;
+use crate::setup::digest::sha256_hex;
+use crate::setup::trust_log::Change;
+use crate::setup::{data_keys, revocation};
+use kelson_member::base::escape::shell_word;
 
 /// One machine with the settings of its member, and the cluster directory's side of the comparison.
 pub(super) struct Comparison<'a> {

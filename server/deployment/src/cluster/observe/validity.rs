@@ -5,11 +5,11 @@
 
 use time::{Duration, OffsetDateTime};
 
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::setup::certificate::{self, Certificate};
-use crate::cli::deployment::setup::contradictions::expires_before;
-use crate::cli::deployment::setup::trust_log::Change;
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::remote::facts::Facts;
+use crate::setup::certificate::{self, Certificate};
+use crate::setup::contradictions::expires_before;
+use crate::setup::trust_log::Change;
 
 /// The least difference between two clocks for which a message blames one of them.
 const NOTABLE_SKEW: Duration = Duration::HOUR;

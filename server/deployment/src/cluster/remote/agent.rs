@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 
 use super::machine::{Remote, call};
 use super::session::Session;
-use crate::base::escape::shell_word;
-use crate::cli::deployment::cluster::desired::binary::Binary;
-use crate::cli::deployment::host_migration::protocol::{AGENT_COMMAND, Call, DATA, Options, REPLY, Request};
+use crate::cluster::desired::binary::Binary;
+use crate::host_migration::protocol::{AGENT_COMMAND, Call, DATA, Options, REPLY, Request};
+use kelson_member::base::escape::shell_word;
 
 /// Time limit of the copy's arrival after its last byte was sent, and of an observation. Other requests have
 /// none, because their time grows with the data.

@@ -8,13 +8,13 @@ use http::Request;
 use kelson_proto::etcdserverpb as pb;
 use tonic::{Response, Status};
 
-use crate::api::client::{Access, Client, Dialer, ServerHosts, cause};
-use crate::base::runtime::Runtime;
-use crate::cli::deployment::cluster::desired::Credentials;
-use crate::cli::diagnosis::status::client::{NoReport, Reports, exchange, parse};
-use crate::config::urls::Url;
-use crate::frontend::http::wait::Wait;
-use crate::frontend::status_page::report::Report;
+use crate::cluster::desired::Credentials;
+use kelson_commands::diagnosis::status::client::{NoReport, Reports, exchange, parse};
+use kelson_member::api::client::{Access, Client, Dialer, ServerHosts, cause};
+use kelson_member::base::runtime::Runtime;
+use kelson_member::config::urls::Url;
+use kelson_member::frontend::http::wait::Wait;
+use kelson_member::frontend::status_page::report::Report;
 
 /// Time limit of a report or a probe. Each observation of a frozen member takes this long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -7,12 +7,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use time::OffsetDateTime;
 
-use crate::cli::deployment::cluster::world::{Data, Identity};
-use crate::cli::deployment::setup::env_file::{self, Variables};
-use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
-use crate::cli::deployment::setup::trust_log::Log;
-use crate::cli::deployment::setup::{certificate, revocation};
-use crate::config::flags::go_value;
+use crate::cluster::world::{Data, Identity};
+use crate::setup::env_file::{self, Variables};
+use crate::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
+use crate::setup::trust_log::Log;
+use crate::setup::{certificate, revocation};
+use kelson_member::config::flags::go_value;
 
 /// The length at which `print_needed_file` cuts off the certificates of one file.
 pub(crate) const CERTIFICATE_BYTES_MAX: usize = 16384;

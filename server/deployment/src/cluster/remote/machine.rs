@@ -15,16 +15,16 @@ use base64::engine::general_purpose::STANDARD;
 use super::facts::Facts;
 use super::session::Session;
 use super::ssh::{self, Connection};
-use crate::base::escape::shell_word;
-use crate::cli::common::progress;
-use crate::cli::deployment::cluster::desired::{ClientUrls, DesiredMember};
-use crate::cli::deployment::cluster::world::{Data, LogPosition};
-use crate::cli::deployment::drop_ins;
-use crate::cli::deployment::setup::revocation;
-use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::settings::{DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
-use crate::cli::deployment::setup::{clients, data_keys, env_file, trust_log};
-use crate::config::urls::Url;
+use crate::cluster::desired::{ClientUrls, DesiredMember};
+use crate::cluster::world::{Data, LogPosition};
+use crate::drop_ins;
+use crate::setup::revocation;
+use crate::setup::secrets::CLUSTER_ID_FILE;
+use crate::setup::settings::{DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
+use crate::setup::{clients, data_keys, env_file, trust_log};
+use kelson_commands::common::progress;
+use kelson_member::base::escape::shell_word;
+use kelson_member::config::urls::Url;
 
 const LIBRARY: &str = include_str!("machine.sh");
 /// A link to `deploy/systemd/kelson.service`, so that the crate's package has the file.

@@ -15,9 +15,9 @@ use anyhow::{Context, bail};
 use tempfile::TempDir;
 
 use super::session::{REMOTE_COMMAND, Session};
-use crate::cli::deployment::cluster::desired::ClientUrls;
-use crate::cli::deployment::setup::names::check_login;
-use crate::config::urls::Url;
+use crate::cluster::desired::ClientUrls;
+use crate::setup::names::check_login;
+use kelson_member::config::urls::Url;
 
 /// A machine that does not respond counts as gone after 10 s, or after 20 s once it is connected.
 const TIMEOUTS: [&str; 3] = [

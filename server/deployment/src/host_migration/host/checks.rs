@@ -3,15 +3,15 @@
 use anyhow::Context;
 
 use super::{Host, Runner};
-use crate::cli::deployment::host_migration::account::Account;
-use crate::cli::deployment::host_migration::inspection::{SETTINGS_TOPICS, inspect};
-use crate::cli::deployment::host_migration::invocation::ServerInvocation;
-use crate::cli::deployment::host_migration::paths::{self, is_same};
-use crate::cli::deployment::host_migration::protocol::{Findings, Server, Survey};
-use crate::cli::deployment::host_migration::service::{self, Form, Service};
-use crate::config::flags::quantity;
-use crate::frontend::status_page::units;
-use crate::import::leave::QUOTA_BYTES_DEFAULT;
+use crate::host_migration::account::Account;
+use crate::host_migration::inspection::{SETTINGS_TOPICS, inspect};
+use crate::host_migration::invocation::ServerInvocation;
+use crate::host_migration::paths::{self, is_same};
+use crate::host_migration::protocol::{Findings, Server, Survey};
+use crate::host_migration::service::{self, Form, Service};
+use kelson_member::config::flags::quantity;
+use kelson_member::frontend::status_page::units;
+use kelson_member::import::leave::QUOTA_BYTES_DEFAULT;
 
 /// Free space that a conversion for etcd needs besides the copies of the data: etcd's two WAL segments.
 const SPARE_BYTES: u64 = 128 << 20;

@@ -8,17 +8,17 @@ use kelson_storage::etcd::Database;
 use kelson_storage::etcd::wal::Follower;
 
 use super::{Host, Runner};
-use crate::cli::deployment::host_migration::invocation::ServerInvocation;
-use crate::cli::deployment::host_migration::paths::{self, is_same};
-use crate::cli::deployment::host_migration::pod::Pod;
-use crate::cli::deployment::host_migration::process::Process;
-use crate::cli::deployment::host_migration::protocol::{Directories, Options, Server};
-use crate::cli::deployment::host_migration::service::{ORIGIN_FILE, Service, UNIT_FILE};
-use crate::cli::deployment::host_migration::system;
-use crate::cli::deployment::host_migration::unit::{KELSON, Unit, is_name_for_etcd};
-use crate::cli::deployment::host_migration::unit_settings::UnitSettings;
-use crate::cli::deployment::setup::settings::DEFAULT_DATA_DIR;
-use crate::import::leave;
+use crate::host_migration::invocation::ServerInvocation;
+use crate::host_migration::paths::{self, is_same};
+use crate::host_migration::pod::Pod;
+use crate::host_migration::process::Process;
+use crate::host_migration::protocol::{Directories, Options, Server};
+use crate::host_migration::service::{ORIGIN_FILE, Service, UNIT_FILE};
+use crate::host_migration::system;
+use crate::host_migration::unit::{KELSON, Unit, is_name_for_etcd};
+use crate::host_migration::unit_settings::UnitSettings;
+use crate::setup::settings::DEFAULT_DATA_DIR;
+use kelson_member::import::leave;
 
 /// Returns etcd's unit: the one that the operator or an earlier migration has named, or else that of the only
 /// etcd that runs.

@@ -22,13 +22,13 @@ use super::service::{Form, ORIGIN_FILE, Service};
 use super::shadow::Shadow;
 use super::unit_settings::UnitSettings;
 use super::{paths, system};
-use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
-use crate::config::urls::Url;
-use crate::data::data_dir;
-use crate::import::adoption::Source;
-use crate::import::leave::{self, Leave};
-use crate::import::shadow_dir::BESIDE_MEMBER;
+use crate::setup::secrets::CLUSTER_ID_FILE;
+use crate::setup::settings::CONFIG_DIRECTORY;
+use kelson_member::config::urls::Url;
+use kelson_member::data::data_dir;
+use kelson_member::import::adoption::Source;
+use kelson_member::import::leave::{self, Leave};
+use kelson_member::import::shadow_dir::BESIDE_MEMBER;
 
 /// What runs the member.
 enum Runner {

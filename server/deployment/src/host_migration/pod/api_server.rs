@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::manifest::Manifest;
-use crate::cli::deployment::host_migration::protocol::{API_SERVER_MANIFEST, PARKED_API_SERVER_MANIFEST};
-use crate::cli::deployment::host_migration::system;
+use crate::host_migration::protocol::{API_SERVER_MANIFEST, PARKED_API_SERVER_MANIFEST};
+use crate::host_migration::system;
 
 pub(super) fn is_installed() -> bool {
     Path::new(API_SERVER_MANIFEST).exists()

@@ -6,12 +6,12 @@ use anyhow::bail;
 
 use super::manifest::{self, Manifest};
 use super::{ETCD_IMAGE_FILE, MANIFEST, ORIGINAL_MANIFEST, Pod, api_server, kubelet};
-use crate::cli::deployment::host_migration::paths::{self, is_same};
-use crate::cli::deployment::host_migration::protocol::{API_SERVER_MANIFEST, Findings};
-use crate::cli::deployment::host_migration::runnable::{check_settings, check_writable};
-use crate::cli::deployment::host_migration::system;
-use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
-use crate::config::flags::releases::Release;
+use crate::host_migration::paths::{self, is_same};
+use crate::host_migration::protocol::{API_SERVER_MANIFEST, Findings};
+use crate::host_migration::runnable::{check_settings, check_writable};
+use crate::host_migration::system;
+use crate::setup::settings::CONFIG_DIRECTORY;
+use kelson_member::config::flags::releases::Release;
 
 use super::runtime::Sandboxes;
 

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::cli::deployment::host_migration::invocation::ServerInvocation;
-use crate::cli::deployment::host_migration::paths;
-use crate::config::flags::{self, yaml};
+use crate::host_migration::invocation::ServerInvocation;
+use crate::host_migration::paths;
+use kelson_member::config::flags::{self, yaml};
 
 /// The directory in which the kubelet looks for static pods.
 pub(super) const DIRECTORY: &str = "/etc/kubernetes/manifests";

@@ -36,7 +36,7 @@ use super::paths::{self, is_same};
 use super::process::{GRACE_TIME, Process};
 use super::protocol::{ApiServer, KUBELET_TIMEOUT, Server};
 use super::system::{self, run};
-use crate::import::shadow_dir::BESIDE_MEMBER;
+use kelson_member::import::shadow_dir::BESIDE_MEMBER;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// The manifest of a halted member.

@@ -4,7 +4,7 @@ use anyhow::Context;
 use serde_json::Value;
 
 use super::manifest::{Manifest, PodName};
-use crate::cli::deployment::host_migration::system::run;
+use crate::host_migration::system::run;
 
 /// Returns the list `field` in the JSON output of `crictl WORDS`. Empty output counts as an empty list.
 fn list(words: &[&str], field: &str) -> anyhow::Result<Vec<Value>> {

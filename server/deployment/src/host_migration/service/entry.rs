@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use super::files::{UsedFiles, is_named};
 use super::setup::{COPIES, Form, Setup};
 use super::{Service, inheritance};
-use crate::base::clock::wall_time;
-use crate::cli::deployment::host_migration::account::Account;
-use crate::cli::deployment::host_migration::conversion::has_etcd_database;
-use crate::cli::deployment::host_migration::inspection::{SETTINGS_TOPICS, inspect};
-use crate::cli::deployment::host_migration::invocation::ServerInvocation;
-use crate::cli::deployment::host_migration::paths::{self, is_same, is_within};
-use crate::cli::deployment::host_migration::process::Process;
-use crate::cli::deployment::host_migration::protocol::Findings;
-use crate::cli::deployment::host_migration::unit::KELSON;
-use crate::cli::deployment::setup::settings::DEFAULT_DATA_DIR;
+use crate::host_migration::account::Account;
+use crate::host_migration::conversion::has_etcd_database;
+use crate::host_migration::inspection::{SETTINGS_TOPICS, inspect};
+use crate::host_migration::invocation::ServerInvocation;
+use crate::host_migration::paths::{self, is_same, is_within};
+use crate::host_migration::process::Process;
+use crate::host_migration::protocol::Findings;
+use crate::host_migration::unit::KELSON;
+use crate::setup::settings::DEFAULT_DATA_DIR;
+use kelson_member::base::clock::wall_time;
 
 /// A purge of Debian's package deletes this directory, and etcd's user.
 const DEBIAN_DATA: &str = "/var/lib/etcd";

@@ -7,16 +7,16 @@ use std::path::Path;
 use super::files::UsedFiles;
 use super::setup::COPIES;
 use super::{FILES_FILE, ORIGIN_FILE, Service};
-use crate::cli::deployment::drop_ins::UNITS;
-use crate::cli::deployment::host_migration::conversion::{Conversion, has_etcd_database};
-use crate::cli::deployment::host_migration::invocation::ServerInvocation;
-use crate::cli::deployment::host_migration::paths::{self, is_within};
-use crate::cli::deployment::host_migration::protocol::Findings;
-use crate::cli::deployment::host_migration::runnable::{check_settings, check_writable};
-use crate::cli::deployment::host_migration::system;
-use crate::cli::deployment::host_migration::unit_settings::{UnitSettings, release_of};
-use crate::cli::deployment::setup::env_file;
-use crate::config::urls::Url;
+use crate::drop_ins::UNITS;
+use crate::host_migration::conversion::{Conversion, has_etcd_database};
+use crate::host_migration::invocation::ServerInvocation;
+use crate::host_migration::paths::{self, is_within};
+use crate::host_migration::protocol::Findings;
+use crate::host_migration::runnable::{check_settings, check_writable};
+use crate::host_migration::system;
+use crate::host_migration::unit_settings::{UnitSettings, release_of};
+use crate::setup::env_file;
+use kelson_member::config::urls::Url;
 
 /// The variables that matter only to a member's first start, or that name its directories.
 const UNCOMPARED: [&str; 4] = [

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::Service;
-use crate::cli::deployment::host_migration::invocation::ServerInvocation;
-use crate::cli::deployment::host_migration::paths::{self, is_same, is_within};
-use crate::cli::deployment::host_migration::process::{OpenFile, Process};
+use crate::host_migration::invocation::ServerInvocation;
+use crate::host_migration::paths::{self, is_same, is_within};
+use crate::host_migration::process::{OpenFile, Process};
 
 /// The settings whose URLs may be Unix sockets.
 const LISTENERS: [&str; 4] = [

@@ -7,10 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::setup::UNIT;
-use crate::cli::deployment::drop_ins::UNITS;
-use crate::cli::deployment::host_migration::paths;
-use crate::cli::deployment::host_migration::unit::Unit;
-use crate::cli::deployment::setup::env_file::quote;
+use crate::drop_ins::UNITS;
+use crate::host_migration::paths;
+use crate::host_migration::unit::Unit;
+use crate::setup::env_file::quote;
 
 /// The beginnings of the settings of `[Service]` that Kelson takes over.
 #[rustfmt::skip]

@@ -26,9 +26,9 @@ use super::process::Process;
 use super::protocol::Findings;
 use super::system;
 use super::unit::{self, KELSON, Unit};
-use crate::cli::deployment::drop_ins::INHERITED as DROP_IN;
-use crate::cli::deployment::setup::env_file::quote;
-use crate::cli::deployment::setup::settings::DEFAULT_DATA_DIR;
+use crate::drop_ins::INHERITED as DROP_IN;
+use crate::setup::env_file::quote;
+use crate::setup::settings::DEFAULT_DATA_DIR;
 
 /// Holds the path by which etcd has opened its data, so that the rollback can refuse a directory in which
 /// etcd would not look.

@@ -8,17 +8,17 @@ use anyhow::Context;
 
 use super::files::UsedFiles;
 use super::{DROP_IN, FILES_FILE, ORIGIN_FILE, Service, UNIT_FILE, inheritance};
-use crate::cli::deployment::drop_ins::UNITS;
-use crate::cli::deployment::host_migration::account::Account;
-use crate::cli::deployment::host_migration::invocation::{ServerInvocation, environment_file, variable_of};
-use crate::cli::deployment::host_migration::paths::{self, ENVIRONMENT_FILE};
-use crate::cli::deployment::host_migration::protocol::Findings;
-use crate::cli::deployment::host_migration::runnable::check_writable;
-use crate::cli::deployment::host_migration::system::{self, run};
-use crate::cli::deployment::host_migration::unit::{self, KELSON};
-use crate::cli::deployment::setup::env_file::quote;
-use crate::cli::deployment::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE};
-use crate::config::flags::{self, Flag, usage};
+use crate::drop_ins::UNITS;
+use crate::host_migration::account::Account;
+use crate::host_migration::invocation::{ServerInvocation, environment_file, variable_of};
+use crate::host_migration::paths::{self, ENVIRONMENT_FILE};
+use crate::host_migration::protocol::Findings;
+use crate::host_migration::runnable::check_writable;
+use crate::host_migration::system::{self, run};
+use crate::host_migration::unit::{self, KELSON};
+use crate::setup::env_file::quote;
+use crate::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE};
+use kelson_member::config::flags::{self, Flag, usage};
 
 /// A link to `deploy/systemd/kelson.service`, so that the crate's package has the file.
 pub(super) const UNIT: &str = include_str!("kelson.service");

@@ -7,15 +7,15 @@ use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject;
 
 use super::source::{Installation, Source, newest};
-use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
-use crate::cli::deployment::setup::environment::{self, CLUSTER_STATE, NOT_INHERITED};
-use crate::cli::deployment::setup::members::{KEY_PAIRS, OWN_FILES};
-use crate::cli::deployment::setup::revocation::Revoked;
-use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::settings::{self, Files, Sources, UNIT_SETTINGS, Unit, delivered_path};
-use crate::cli::deployment::setup::trust_log::{self, Change, Log};
-use crate::cli::deployment::setup::{clients, data_keys, env_file};
+use crate::setup::certificate::Certificate;
+use crate::setup::directory::{Directory, MEMBER_SETTINGS};
+use crate::setup::environment::{self, CLUSTER_STATE, NOT_INHERITED};
+use crate::setup::members::{KEY_PAIRS, OWN_FILES};
+use crate::setup::revocation::Revoked;
+use crate::setup::secrets::CLUSTER_ID_FILE;
+use crate::setup::settings::{self, Files, Sources, UNIT_SETTINGS, Unit, delivered_path};
+use crate::setup::trust_log::{self, Change, Log};
+use crate::setup::{clients, data_keys, env_file};
 
 /// The bundles of `kelson init`.
 pub(super) const BUNDLES: [&str; 2] = ["peer-ca.crt", "client-ca.crt"];

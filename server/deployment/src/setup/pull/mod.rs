@@ -28,7 +28,7 @@ use super::environment::{self, PEER_URLS};
 use super::names::MemberAddress;
 use super::trust_log::{self, Change};
 use super::{env_file, members, settings};
-use crate::config::urls::Url;
+use kelson_member::config::urls::Url;
 
 /// What [`plan`] has planned.
 pub(crate) struct Update {

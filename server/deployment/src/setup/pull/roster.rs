@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::source::{Installation, Source, newest};
-use crate::cli::deployment::setup::environment::listed_peers;
-use crate::cli::deployment::setup::trust_log::Change;
+use crate::setup::environment::listed_peers;
+use crate::setup::trust_log::Change;
 
 /// The first peer URL of each member, by its name.
 pub(super) type Roster = BTreeMap<String, String>;

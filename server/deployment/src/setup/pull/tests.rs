@@ -6,12 +6,12 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use super::*;
-use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::cluster_env::ClusterEnv;
-use crate::cli::deployment::setup::revocation::Revoked;
-use crate::cli::deployment::setup::rotation::{Rotation, Stage};
-use crate::cli::deployment::setup::settings::{self, Unit};
-use crate::cli::deployment::setup::{certs, clients, init, secrets};
+use crate::setup::certificate::Certificate;
+use crate::setup::cluster_env::ClusterEnv;
+use crate::setup::revocation::Revoked;
+use crate::setup::rotation::{Rotation, Stage};
+use crate::setup::settings::{self, Unit};
+use crate::setup::{certs, clients, init, secrets};
 
 /// A cluster's directory.
 struct Copy(TempDir);

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::member::{ANY_ROTATION, BUNDLES};
 use super::source::{Installation, Source};
-use crate::base::key_text::bounded;
-use crate::cli::deployment::setup::authority::{Authority, CLIENT_CA, PEER_CA};
-use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::clients::{self, Issued};
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::revocation::{self, Revoked};
-use crate::cli::deployment::setup::rotation::Rotation;
-use crate::cli::deployment::setup::trust_log::{Change, Log};
-use crate::cli::deployment::setup::{data_keys, environment, renewal, server_names, settings};
+use crate::setup::authority::{Authority, CLIENT_CA, PEER_CA};
+use crate::setup::certificate::Certificate;
+use crate::setup::clients::{self, Issued};
+use crate::setup::directory::Directory;
+use crate::setup::revocation::{self, Revoked};
+use crate::setup::rotation::Rotation;
+use crate::setup::trust_log::{Change, Log};
+use crate::setup::{data_keys, environment, renewal, server_names, settings};
+use kelson_member::base::key_text::bounded;
 
 /// Plans the bundles and the data keys at the top of the directory, from the members' planned files. The key
 /// of a CA that was replaced moves to `backup`.

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::base::escape::shell_word;
-use crate::cli::deployment::setup::archive::{Archive, RECIPIENT};
-use crate::cli::deployment::setup::authority::{Authority, CLIENT_CA, PEER_CA};
-use crate::cli::deployment::setup::certificate::Certificate;
-use crate::cli::deployment::setup::clients::Issued;
-use crate::cli::deployment::setup::cluster_env::{self, ClusterEnv};
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::env_file::Variables;
-use crate::cli::deployment::setup::environment::{self, CLUSTER_DIR_LINE, CLUSTER_ENV_TITLE};
-use crate::cli::deployment::setup::init::{ARCHIVE_KEY, read_archive_key};
-use crate::cli::deployment::setup::revocation::Revoked;
-use crate::cli::deployment::setup::settings::{self, delivered_path};
-use crate::cli::deployment::setup::{members, renewal, scripts};
-use crate::config::urls::Url;
+use crate::setup::archive::{Archive, RECIPIENT};
+use crate::setup::authority::{Authority, CLIENT_CA, PEER_CA};
+use crate::setup::certificate::Certificate;
+use crate::setup::clients::Issued;
+use crate::setup::cluster_env::{self, ClusterEnv};
+use crate::setup::directory::Directory;
+use crate::setup::env_file::Variables;
+use crate::setup::environment::{self, CLUSTER_DIR_LINE, CLUSTER_ENV_TITLE};
+use crate::setup::init::{ARCHIVE_KEY, read_archive_key};
+use crate::setup::revocation::Revoked;
+use crate::setup::settings::{self, delivered_path};
+use crate::setup::{members, renewal, scripts};
+use kelson_member::base::escape::shell_word;
+use kelson_member::config::urls::Url;
 
 const CLIENT_BUNDLE: &str = "client-ca.crt";
 

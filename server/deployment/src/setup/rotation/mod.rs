@@ -22,8 +22,8 @@ use super::directory::Directory;
 use super::revocation::Revoked;
 use super::trust_log::{self, Change, Log};
 use super::{names, renewal};
-use crate::base::escape::hex;
-use crate::base::key_text::bounded;
+use kelson_member::base::escape::hex;
+use kelson_member::base::key_text::bounded;
 
 /// How far the directory is. The members may still lack the files of that stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,9 +6,9 @@ use std::path::Path;
 use rcgen::{KeyPair, PublicKeyData};
 
 use super::*;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::setup::{certs, init};
+use crate::setup::{certs, init};
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::output::CommandError;
 
 /// Runs `kelson init` or a subcommand of `kelson certs` on the directory `root`.
 fn run(name: &str, root: &Path, rest: &[&str]) -> Result<(), CommandError> {

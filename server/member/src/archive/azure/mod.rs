@@ -113,7 +113,7 @@ fn credentials(variables: &Variables) -> Result<Vec<(Key, Option<&str>)>, String
 
 /// Checks the form of a shared access signature. Azure's portal shows that token next to the whole URL, which
 /// is easily copied instead.
-pub(crate) fn check_sas_token(token: &str) -> Result<(), String> {
+pub fn check_sas_token(token: &str) -> Result<(), String> {
     let pairs = split_sas(token).unwrap_or_default();
     if token.contains("://") || !pairs.iter().any(|(name, _)| name == "sig") {
         return Err(

@@ -35,12 +35,12 @@ use crate::config::archive::Provider;
 const MEMBER_RETRIES: usize = 2;
 
 /// The time for which a tool repeats a request, and its longest pause. A signature is valid for 15 minutes.
-pub(crate) const TOOL_PATIENCE: Duration = Duration::from_secs(180);
+pub const TOOL_PATIENCE: Duration = Duration::from_secs(180);
 const TOOL_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Who uses an archive.
 #[derive(Clone, Copy)]
-pub(crate) enum User {
+pub enum User {
     Member,
     /// With the function that tells of a failure which is being retried.
     Tool(fn(&str)),

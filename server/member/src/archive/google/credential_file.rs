@@ -13,16 +13,16 @@ use serde_json::Value;
 use crate::archive::client::settings::scheme_of;
 
 /// The variable with the path of the file.
-pub(crate) const PATH_VARIABLE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+pub const PATH_VARIABLE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 
 /// The variable with the contents of a service account's file.
-pub(crate) const KEY_VARIABLE: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
+pub const KEY_VARIABLE: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
 
 /// The most that is read of a file, in bytes. A key has less than 4 KiB.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Credentials in one of Google's formats. It has no `Debug`, because it holds a key.
-pub(crate) struct CredentialFile {
+pub struct CredentialFile {
     pub kind: Kind,
     pub text: String,
     /// What messages call it.
@@ -32,7 +32,7 @@ pub(crate) struct CredentialFile {
 }
 
 /// The type of a [`CredentialFile`].
-pub(crate) enum Kind {
+pub enum Kind {
     /// The private key of a service account.
     ServiceAccount,
     /// A person's refresh token, which the library reads only from a file.
@@ -44,7 +44,7 @@ pub(crate) enum Kind {
 impl CredentialFile {
     /// Returns the credentials that the environment holds or names, if any. `variable` returns the value of a
     /// variable.
-    pub(crate) fn named_by<'v>(variable: impl Fn(&str) -> Option<&'v str>) -> Result<Option<Self>, String> {
+    pub fn named_by<'v>(variable: impl Fn(&str) -> Option<&'v str>) -> Result<Option<Self>, String> {
         if let Some(text) = variable(KEY_VARIABLE) {
             return Self::parse(text.to_owned(), None, KEY_VARIABLE.to_owned()).map(Some);
         }

@@ -1,7 +1,7 @@
 //! The client of an archive on Google Cloud Storage. `object_store` uses its XML API, which has S3's listings
 //! and uploads.
 
-pub(crate) mod credential_file;
+pub mod credential_file;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -30,7 +30,7 @@ const OPEN_MAX: u64 = 10_240;
 ///
 /// A build with debug assertions returns the portable one if `KELSON_PORTABLE` is set, so that tests on Linux
 /// can run it.
-pub(crate) fn platform() -> &'static dyn Platform {
+pub fn platform() -> &'static dyn Platform {
     static IS_PORTABLE: LazyLock<bool> = LazyLock::new(|| std::env::var_os("KELSON_PORTABLE").is_some());
     if cfg!(debug_assertions) && *IS_PORTABLE {
         &Portable
@@ -40,7 +40,7 @@ pub(crate) fn platform() -> &'static dyn Platform {
 }
 
 /// What this process has used so far.
-pub(crate) struct ProcessUsage {
+pub struct ProcessUsage {
     pub(crate) resident_bytes: u64,
     pub(crate) virtual_bytes: u64,
     pub(crate) cpu_seconds: f64,
@@ -49,7 +49,7 @@ pub(crate) struct ProcessUsage {
 }
 
 /// The facts about sockets, descriptors and processes that POSIX leaves open.
-pub(crate) trait Platform {
+pub trait Platform {
     /// Whether a listener can bind a port while another socket, which does not listen, stays bound to it.
     fn can_listen_on_reserved_port(&self) -> bool {
         false

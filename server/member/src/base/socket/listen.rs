@@ -27,7 +27,7 @@ const UNIX_PREFIX: &str = "unix://";
 
 /// Where to listen.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Address {
+pub enum Address {
     Tcp(SocketAddr),
     Unix(PathBuf),
 }

@@ -199,7 +199,7 @@ impl Values {
     }
 
     /// Returns the settings of all sources as `ETCD_*` variables, with which a member needs no other source.
-    pub(crate) fn as_variables(&self) -> BTreeMap<String, String> {
+    pub fn as_variables(&self) -> BTreeMap<String, String> {
         let variable = |flag: &str| VARIABLE_PREFIX.to_owned() + &flag.to_uppercase().replace('-', "_");
         self.texts
             .iter()

@@ -10,14 +10,14 @@ pub mod go_value;
 mod meaning;
 pub mod merge;
 pub mod parse;
-pub(crate) mod quantity;
+pub mod quantity;
 #[cfg(test)]
 mod reference;
-pub(crate) mod releases;
+pub mod releases;
 pub mod suggest;
 mod table;
 pub mod usage;
-pub(crate) mod yaml;
+pub mod yaml;
 
 use self::go_value::GoDuration;
 use self::parse::Arity;
@@ -188,7 +188,7 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 }
 
 /// Whether `name` is a flag that etcd does not have, and would refuse.
-pub(crate) fn is_only_kelsons(name: &str) -> bool {
+pub fn is_only_kelsons(name: &str) -> bool {
     table::KELSON_ONLY.contains(&name)
 }
 

@@ -5,24 +5,24 @@ use super::go_value::{self, GoDuration};
 
 const KIB: u128 = 1 << 10;
 
-pub(crate) fn boolean(text: &str) -> Result<bool, String> {
+pub fn boolean(text: &str) -> Result<bool, String> {
     go_value::parse_bool(text).map_err(expected("true or false"))
 }
 
-pub(crate) fn integer(text: &str) -> Result<i64, String> {
+pub fn integer(text: &str) -> Result<i64, String> {
     go_value::parse_int(text).map_err(expected("a whole number, such as 10"))
 }
 
-pub(crate) fn unsigned(text: &str) -> Result<u64, String> {
+pub fn unsigned(text: &str) -> Result<u64, String> {
     go_value::parse_uint(text).map_err(expected("a whole number that is not negative, such as 10"))
 }
 
-pub(crate) fn duration(text: &str) -> Result<GoDuration, String> {
+pub fn duration(text: &str) -> Result<GoDuration, String> {
     go_value::parse_duration(text).map_err(expected("a duration such as 500ms, 30s, 1h30m or 7d"))
 }
 
 /// Parses a number of bytes, or a size with a unit. A negative size stands for no limit.
-pub(crate) fn signed_size(text: &str) -> Result<i64, String> {
+pub fn signed_size(text: &str) -> Result<i64, String> {
     let with_unit = || match text.strip_prefix('-') {
         Some(rest) => i64::try_from(bytes_with_unit(rest)?).ok().map(|bytes| -bytes),
         None => i64::try_from(bytes_with_unit(text)?).ok(),
@@ -31,7 +31,7 @@ pub(crate) fn signed_size(text: &str) -> Result<i64, String> {
 }
 
 /// Parses a number of bytes, or a size with a unit.
-pub(crate) fn size(text: &str) -> Result<u64, String> {
+pub fn size(text: &str) -> Result<u64, String> {
     go_value::parse_uint(text).or_else(|cause| bytes_with_unit(text).ok_or(cause).map_err(expected(SIZE)))
 }
 
@@ -41,7 +41,7 @@ pub(super) fn mebibytes(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a number of `unit`, such as `ms`, or a duration that is a whole number of that unit.
-pub(crate) fn ticks(text: &str, unit: &str) -> Result<u64, String> {
+pub fn ticks(text: &str, unit: &str) -> Result<u64, String> {
     let with_unit = || {
         let nanoseconds = |text: &str| u64::try_from(go_value::parse_duration(text).ok()?.0).ok();
         let (all, one) = (nanoseconds(text)?, nanoseconds(&format!("1{unit}"))?);

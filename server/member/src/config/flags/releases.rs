@@ -13,7 +13,7 @@ use crate::config::feature_gates::GATES;
 
 /// A release of etcd 3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Release {
+pub struct Release {
     minor: u32,
     patch: u32,
 }
@@ -83,7 +83,7 @@ const STRICT_AUTH: Since = [42, 28, 9, 0];
 
 /// How a release would treat some settings.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Review {
+pub struct Review {
     /// The reasons why etcd would exit. None quotes a value, which could be a secret.
     pub refusals: Vec<String>,
     /// The variables that configure Kelson, and that etcd would not read.
@@ -99,7 +99,7 @@ impl fmt::Display for Release {
 impl Release {
     /// Parses a version such as `3.5.21`, `v3.5.21` or `3.5.21-0`. Returns `None` unless it is from 3.4 to
     /// 3.7.
-    pub(crate) fn parse(version: &str) -> Option<Self> {
+    pub fn parse(version: &str) -> Option<Self> {
         let (minor, rest) = version
             .trim_start_matches('v')
             .strip_prefix("3.")?
@@ -112,7 +112,7 @@ impl Release {
     }
 
     /// Returns the release in the tag of `image`.
-    pub(crate) fn of_image(image: &str) -> Option<Self> {
+    pub fn of_image(image: &str) -> Option<Self> {
         let name = image.split('@').next()?.rsplit('/').next()?;
         Self::parse(name.split_once(':')?.1)
     }
@@ -122,7 +122,7 @@ impl Release {
     }
 
     /// Whether the release enforces the same auth rules as Kelson.
-    pub(crate) fn has_strict_auth(self) -> bool {
+    pub fn has_strict_auth(self) -> bool {
         self.is_at_least(STRICT_AUTH)
     }
 
@@ -134,7 +134,7 @@ impl Release {
     }
 
     /// Returns what this release would refuse or ignore among the words of a command line and `variables`.
-    pub(crate) fn review(self, words: &[String], variables: &[(String, String)]) -> Review {
+    pub fn review(self, words: &[String], variables: &[(String, String)]) -> Review {
         let mut review = Review::default();
         let mut words = words.iter().peekable();
         let mut given_names = Vec::new();

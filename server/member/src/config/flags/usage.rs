@@ -29,7 +29,7 @@ pub fn usage() -> String {
 }
 
 /// What `--help` prints: the table `commands`, and then the flags of [`usage`].
-pub(crate) fn with_commands(commands: &str) -> String {
+pub fn with_commands(commands: &str) -> String {
     [HEAD, commands, &list_of_flags(), TAIL].concat()
 }
 

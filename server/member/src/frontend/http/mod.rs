@@ -15,7 +15,7 @@ pub mod query;
 #[cfg(test)]
 mod tests;
 mod variables;
-pub(crate) mod wait;
+pub mod wait;
 
 use std::sync::{Arc, OnceLock};
 
@@ -255,7 +255,7 @@ pub(crate) fn plain_text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
     reply
 }
 
-pub(crate) fn not_found() -> Reply {
+pub fn not_found() -> Reply {
     plain_text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 

@@ -10,7 +10,7 @@ macro_rules! reasons {
     ($($variant:ident $name:literal $meaning:literal $remedy:literal,)*) => {
         /// What a member waits for. `docs/monitoring.md` lists the names.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Reason {
+        pub enum Reason {
             $(#[doc = $meaning] $variant,)*
         }
 
@@ -18,7 +18,7 @@ macro_rules! reasons {
             pub(crate) const ALL: &[Self] = &[$(Self::$variant,)*];
 
             /// Returns the name, the meaning and the remedy, none of which reveals anything about a cluster.
-            pub(crate) fn texts(self) -> [&'static str; 3] {
+            pub fn texts(self) -> [&'static str; 3] {
                 match self {
                     $(Self::$variant => [$name, $meaning, $remedy],)*
                 }
@@ -49,7 +49,7 @@ reasons! {
 
 /// The body of a waiting member's 503 responses.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Wait {
+pub struct Wait {
     /// Always `false`, as in etcd's response to `/health`.
     health: String,
     /// Always `wait`.
@@ -67,14 +67,14 @@ pub(crate) struct Wait {
 
 /// What a waiting member knows of one peer.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct PeerState {
+pub struct PeerState {
     pub peer: String,
     pub state: String,
 }
 
 impl Wait {
     /// Returns a wait that gives only the name of `reason`.
-    pub(crate) fn named(reason: Reason) -> Self {
+    pub fn named(reason: Reason) -> Self {
         Self {
             health: "false".to_owned(),
             outcome: "wait".to_owned(),
@@ -98,7 +98,7 @@ impl Wait {
 
     /// Returns the finding and the remedy. Those that the member has withheld are taken from the reason's
     /// name.
-    pub(crate) fn explain(&self) -> (&str, &str) {
+    pub fn explain(&self) -> (&str, &str) {
         let known = Reason::ALL
             .iter()
             .map(|reason| reason.texts())
@@ -111,19 +111,19 @@ impl Wait {
     }
 
     /// Whether the wait can be the result of failing links to the member's peers.
-    pub(crate) fn is_for_peers(&self) -> bool {
+    pub fn is_for_peers(&self) -> bool {
         [Reason::NoPeer, Reason::NoQuorum, Reason::CatchingUp]
             .iter()
             .any(|reason| reason.texts()[0] == self.reason)
     }
 
     /// Whether the member has etcd's files, and has not finished converting them.
-    pub(crate) fn is_adopting(&self) -> bool {
+    pub fn is_adopting(&self) -> bool {
         Reason::Adopting.texts()[0] == self.reason
     }
 
     /// Whether the remedy of this wait is for a cluster that has lost its quorum.
-    pub(crate) fn assumes_lost_quorum(&self) -> bool {
+    pub fn assumes_lost_quorum(&self) -> bool {
         [Reason::NoPeer, Reason::NoQuorum, Reason::OldCopy]
             .iter()
             .any(|reason| reason.texts()[0] == self.reason)
@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn the_manual_lists_every_reason() {
         let manual =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/monitoring.md")).unwrap();
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring.md"))
+                .unwrap();
         for [name, ..] in Reason::ALL.iter().map(|reason| reason.texts()) {
             assert!(manual.contains(&format!("| `{name}` |")), "{name}");
         }

@@ -16,11 +16,11 @@
 mod breakdown;
 mod collect;
 mod history;
-pub(crate) mod problems;
+pub mod problems;
 mod quorum;
-pub(crate) mod report;
+pub mod report;
 mod restart;
-pub(crate) mod units;
+pub mod units;
 mod writes;
 
 use std::sync::Arc;
@@ -46,9 +46,9 @@ use crate::security::auth::{Peer, policy};
 use crate::security::tls::Certificates;
 
 /// The path of the [`report::Report`].
-pub(crate) const REPORT_PATH: &str = "/status/json";
+pub const REPORT_PATH: &str = "/status/json";
 /// The path that exchanges a [`Login`] for a [`Session`].
-pub(crate) const LOGIN_PATH: &str = "/status/login";
+pub const LOGIN_PATH: &str = "/status/login";
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
@@ -102,7 +102,7 @@ pub(crate) fn owns(path: &str) -> bool {
 }
 
 /// Responds with the page's file at `path`.
-pub(crate) fn file(path: &str) -> Reply {
+pub fn file(path: &str) -> Reply {
     match FILES.iter().find(|(known, ..)| *known == path) {
         Some((_, kind, text)) => reply(StatusCode::OK, HeaderValue::from_static(kind), *text),
         None => not_found(),
@@ -110,7 +110,7 @@ pub(crate) fn file(path: &str) -> Reply {
 }
 
 /// Adds the headers that keep other origins and injected markup out.
-pub(crate) fn protect(mut response: Reply) -> Reply {
+pub fn protect(mut response: Reply) -> Reply {
     for (name, value) in HEADERS {
         response
             .headers_mut()
@@ -273,7 +273,7 @@ fn refusal(error: &ClientError) -> Reply {
 }
 
 /// Responds with a [`Failure`].
-pub(crate) fn failure(status: StatusCode, error: &str) -> Reply {
+pub fn failure(status: StatusCode, error: &str) -> Reply {
     json(
         status,
         &Failure {
@@ -283,7 +283,7 @@ pub(crate) fn failure(status: StatusCode, error: &str) -> Reply {
 }
 
 /// Responds with `document`.
-pub(crate) fn json(status: StatusCode, document: &impl Serialize) -> Reply {
+pub fn json(status: StatusCode, document: &impl Serialize) -> Reply {
     let mut body = serde_json::to_vec(document).expect("the documents have no map and no custom serializer");
     body.push(b'\n');
     reply(status, HeaderValue::from_static("application/json"), body)

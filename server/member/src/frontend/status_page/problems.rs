@@ -254,14 +254,14 @@ fn one_way_links(report: &Report) -> impl Iterator<Item = Problem> {
 }
 
 /// The expiry of a certificate that is near or past.
-pub(crate) struct NearExpiry {
+pub struct NearExpiry {
     /// A phrase such as "expires in 3 days" or "expired 5 min ago".
     pub when: String,
     has_expired: bool,
 }
 
 /// Describes `expiry_ms` as of the time of `report`. Returns `None` if it is far in the future.
-pub(crate) fn expiry(report: &Report, expiry_ms: u64) -> Option<NearExpiry> {
+pub fn expiry(report: &Report, expiry_ms: u64) -> Option<NearExpiry> {
     let distance = expiry_ms.abs_diff(report.time_ms) / 1000;
     if expiry_ms < report.time_ms {
         return Some(NearExpiry {

@@ -15,7 +15,7 @@ pub(super) const URLS_MAX: usize = 4;
 
 /// What one member knows about itself and its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Report {
+pub struct Report {
     pub time_ms: u64,
     pub cluster_id: String,
     pub member_id: String,
@@ -82,24 +82,24 @@ pub(crate) struct Report {
 impl Report {
     /// Returns the name of the member `id`, or else `id`: a member may not have started, or may have been
     /// removed.
-    pub(crate) fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
+    pub fn name_of<'a>(&'a self, id: &'a str) -> &'a str {
         let named = (self.members.iter()).find(|member| member.id == id && !member.name.is_empty());
         named.map_or(id, |member| &member.name)
     }
 
     /// Returns the id of the leader that the member knows.
-    pub(crate) fn leader_id(&self) -> Option<&str> {
+    pub fn leader_id(&self) -> Option<&str> {
         let leader = self.members.iter().find(|member| member.role == "leader");
         leader.map(|leader| leader.id.as_str())
     }
 
     /// Whether the reporting member is the leader.
-    pub(crate) fn leads(&self) -> bool {
+    pub fn leads(&self) -> bool {
         self.leader_id() == Some(&self.member_id)
     }
 
     /// Whether `id` is among the members.
-    pub(crate) fn lists(&self, id: &str) -> bool {
+    pub fn lists(&self, id: &str) -> bool {
         self.members.iter().any(|member| member.id == id)
     }
 
@@ -125,7 +125,7 @@ impl Report {
 
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// Whether clients are being refused, or a member is failing.
     pub is_critical: bool,
     /// The whole message, with the remedy if there is one.
@@ -143,14 +143,14 @@ pub(crate) struct Problem {
 
 impl Problem {
     /// Returns the kind, or `None` if another release has sent a label that this one does not know.
-    pub(crate) fn kind(&self) -> Option<ProblemKind> {
+    pub fn kind(&self) -> Option<ProblemKind> {
         ProblemKind::named(&self.kind)
     }
 }
 
 /// The message of a [`Problem`] in parts, so that a program need not parse its sentences.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct ProblemParts {
+pub struct ProblemParts {
     /// What is wrong.
     pub symptom: String,
     /// What to do about it. It is `None` for the kinds for which the doctor has advice of its own.
@@ -161,7 +161,7 @@ pub(crate) struct ProblemParts {
 
 /// A member, as the reporting one sees it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Member {
+pub struct Member {
     pub id: String,
     pub name: String,
     /// `leader`, `follower`, `learner`, `replica` or `joining`. A replica without a recent health report
@@ -215,17 +215,17 @@ pub(crate) struct Member {
 
 impl Member {
     /// Whether the member gets no vote unless an operator promotes it. That includes a replica.
-    pub(crate) fn is_learner(&self) -> bool {
+    pub fn is_learner(&self) -> bool {
         self.role == "learner" || self.role == "replica"
     }
 
     /// Whether the member counts towards the quorum.
-    pub(crate) fn is_voter(&self) -> bool {
+    pub fn is_voter(&self) -> bool {
         !self.is_learner() && self.role != "joining"
     }
 
     /// Returns `witness` or `priority 10`, or `None` for a member with the default priority.
-    pub(crate) fn preference(&self) -> Option<String> {
+    pub fn preference(&self) -> Option<String> {
         match self.leader_priority {
             _ if self.is_witness => Some("witness".to_owned()),
             0 => None,
@@ -236,7 +236,7 @@ impl Member {
 
 /// A WAL or database that makes no progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Stall {
+pub struct Stall {
     /// `wal` or `database`.
     pub part: String,
     pub seconds: u64,
@@ -244,14 +244,14 @@ pub(crate) struct Stall {
 
 /// Two members of which the first can dial the second, but not the reverse.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Link {
+pub struct Link {
     pub from_id: String,
     pub to_id: String,
 }
 
 /// A peer URL in the member list to which the reporting member could not open a new connection.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct FailedDial {
+pub struct FailedDial {
     /// The member that is listed with the URL.
     pub member_id: String,
     pub url: String,
@@ -260,7 +260,7 @@ pub(crate) struct FailedDial {
 
 /// An election that the reporting member has seen.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Election {
+pub struct Election {
     pub time_ms: u64,
     pub term: u64,
     pub leader_id: String,
@@ -273,7 +273,7 @@ pub(crate) struct Election {
 
 /// The certificate that expires first in one of the reporting member's files.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Certificate {
+pub struct Certificate {
     /// The flag that names the file or generates it, without its dashes.
     pub flag: String,
     pub subject: String,
@@ -286,7 +286,7 @@ pub(crate) struct Certificate {
 
 /// The certificates of the clients that are connected to the reporting member, or were within a day.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct ClientCertificates {
+pub struct ClientCertificates {
     /// The earliest expiry first, and the short-lived ones last.
     pub entries: Vec<ClientCertificate>,
     /// Whether the table has had room for all of them.
@@ -295,7 +295,7 @@ pub(crate) struct ClientCertificates {
 
 /// One certificate of the clients at one address.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct ClientCertificate {
+pub struct ClientCertificate {
     pub common_name: String,
     /// `None` on a Unix socket.
     pub address: Option<String>,
@@ -312,7 +312,7 @@ pub(crate) struct ClientCertificate {
 
 /// A URL on which the reporting member accepts clients or peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Listener {
+pub struct Listener {
     pub url: String,
     pub is_for_peers: bool,
     /// Whether it is a loopback address or a Unix socket.
@@ -323,14 +323,14 @@ pub(crate) struct Listener {
 
 /// An active alarm.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Alarm {
+pub struct Alarm {
     pub member_id: String,
     pub alarm: String,
 }
 
 /// The size of the reporting member's database.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Database {
+pub struct Database {
     pub in_use_bytes: u64,
     pub allocated_bytes: u64,
     pub quota_bytes: Option<u64>,
@@ -344,7 +344,7 @@ pub(crate) struct Database {
 
 /// What keeps the reporting member's database below its quota.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Quotas {
+pub struct Quotas {
     pub compacts_near_quota: bool,
     /// The time since the member last compacted for that reason.
     pub compaction_age_seconds: Option<u64>,
@@ -360,7 +360,7 @@ pub(crate) struct Quotas {
 
 /// A rule of `--quota-prefix-bytes` that cannot work.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct FlawedRule {
+pub struct FlawedRule {
     /// The rule as it was written; `None` if keys are hidden.
     pub rule: Option<String>,
     /// The rest of a sentence whose subject is the rule.
@@ -369,7 +369,7 @@ pub(crate) struct FlawedRule {
 
 /// A prefix with a limit.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct PrefixQuota {
+pub struct PrefixQuota {
     /// The rule's position in the flag, from 1.
     pub rule: usize,
     /// `None` if keys are hidden.
@@ -382,7 +382,7 @@ pub(crate) struct PrefixQuota {
 
 /// The reporting member's backups.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Backup {
+pub struct Backup {
     pub interval_seconds: Option<u64>,
     pub scheduled_time_ms: Option<u64>,
     pub scheduled_failures: u64,
@@ -391,7 +391,7 @@ pub(crate) struct Backup {
 
 /// The continuous archive, as the reporting member knows it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Archive {
+pub struct Archive {
     pub timeline: Option<String>,
     pub newest_time_ms: Option<u64>,
     pub age_seconds: u64,
@@ -405,7 +405,7 @@ pub(crate) struct Archive {
 
 /// A snapshot that was sent to a client.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Snapshot {
+pub struct Snapshot {
     pub time_ms: u64,
     pub revision: u64,
     pub bytes: u64,
@@ -413,7 +413,7 @@ pub(crate) struct Snapshot {
 
 /// The requests of one sampling interval. Rates are per second.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Point {
+pub struct Point {
     pub time_ms: u64,
     pub reads: f64,
     pub writes: f64,
@@ -427,7 +427,7 @@ pub(crate) struct Point {
 
 /// The keys or the writes of a prefix, with its largest parts.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Breakdown {
+pub struct Breakdown {
     pub prefix: String,
     pub count: u64,
     pub bytes: u64,
@@ -440,7 +440,7 @@ pub(crate) struct Breakdown {
 
 /// A longer prefix, or a single key.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Row {
+pub struct Row {
     pub name: String,
     pub is_prefix: bool,
     pub count: u64,
@@ -449,7 +449,7 @@ pub(crate) struct Row {
 
 /// The reporting member's watchers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Watchers {
+pub struct Watchers {
     pub total: u64,
     pub slow: u64,
     pub slowest: Vec<Watcher>,
@@ -457,7 +457,7 @@ pub(crate) struct Watchers {
 
 /// An unsynced watcher.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Watcher {
+pub struct Watcher {
     pub remote: Option<String>,
     pub user: Option<String>,
     pub range: String,
@@ -467,7 +467,7 @@ pub(crate) struct Watcher {
 
 /// The reporting member's clients. The counts are those of all clients since it started.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Clients {
+pub struct Clients {
     pub waits: u64,
     pub refusals: u64,
     pub heaviest: Vec<Client>,
@@ -475,7 +475,7 @@ pub(crate) struct Clients {
 
 /// The JSON form of [`crate::rpc::fairness::ClientLoad`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Client {
+pub struct Client {
     pub number: u64,
     pub user: Option<String>,
     pub remote: Option<String>,
@@ -488,7 +488,7 @@ pub(crate) struct Client {
 
 /// The reporting member's slow requests.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct SlowRequests {
+pub struct SlowRequests {
     pub threshold_us: u64,
     pub total: u64,
     pub recent: Vec<SlowRequest>,
@@ -496,7 +496,7 @@ pub(crate) struct SlowRequests {
 
 /// The JSON form of [`crate::api::activity::SlowRequest`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct SlowRequest {
+pub struct SlowRequest {
     pub time_ms: u64,
     pub took_us: u64,
     pub rpc: String,
@@ -511,21 +511,21 @@ pub(crate) struct SlowRequest {
 
 /// The body of a login. It has no `Debug`, so that the password cannot reach a log.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Login {
+pub struct Login {
     pub name: String,
     pub password: String,
 }
 
 /// The response to a login. It has no `Debug`, so that the token cannot reach a log.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Session {
+pub struct Session {
     /// `None` while auth is disabled.
     pub token: Option<String>,
 }
 
 /// The response to a request that failed.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct Failure {
+pub struct Failure {
     pub error: String,
 }
 

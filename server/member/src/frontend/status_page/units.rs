@@ -1,12 +1,12 @@
 //! Sizes and durations as text, for the list of problems and for `kelson status`.
 
 /// Formats the share of `part` in `whole`, with one decimal.
-pub(crate) fn percent(part: u64, whole: u64) -> String {
+pub fn percent(part: u64, whole: u64) -> String {
     format!("{:.1}%", part as f64 * 100.0 / whole.max(1) as f64)
 }
 
 /// Formats a size with a binary prefix.
-pub(crate) fn bytes(bytes: u64) -> String {
+pub fn bytes(bytes: u64) -> String {
     match (bytes.max(1).ilog2() / 10).min(4) {
         0 => format!("{bytes} B"),
         power => {
@@ -17,7 +17,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
 }
 
 /// Formats a latency of `micros` microseconds.
-pub(crate) fn micros(micros: u64) -> String {
+pub fn micros(micros: u64) -> String {
     match micros {
         ..10_000 => format!("{:.2} ms", micros as f64 / 1e3),
         10_000..1_000_000 => format!("{} ms", micros / 1000),
@@ -26,7 +26,7 @@ pub(crate) fn micros(micros: u64) -> String {
 }
 
 /// Formats a duration in one unit, rounded down.
-pub(crate) fn seconds(seconds: u64) -> String {
+pub fn seconds(seconds: u64) -> String {
     match seconds {
         ..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),

@@ -49,7 +49,7 @@ pub(crate) async fn members(connection: (Reader, Writer)) -> io::Result<Cluster>
 
 /// Sends a GET request with `body` on a new connection, and returns the headers and the JSON of a successful
 /// response. It has no timeout, and may be cancelled.
-pub(crate) async fn get<T: DeserializeOwned>(
+pub async fn get<T: DeserializeOwned>(
     (reader, writer): (Reader, Writer),
     path: &str,
     body: String,

@@ -62,7 +62,7 @@ pub(super) async fn refuse_live_cluster(
 
 /// Succeeds if a member of cluster `cluster_id`, on etcd or on Kelson, responds at the peer URL `url` within
 /// `timeout`.
-pub(crate) async fn responds_at(
+pub async fn responds_at(
     transport: &dyn Transport,
     url: &str,
     cluster_id: u64,

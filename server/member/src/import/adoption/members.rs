@@ -13,7 +13,7 @@ use serde_json::Value;
 /// The current and the removed members. Names and client URLs are left out: each member publishes those when
 /// it starts, and one that is known by name may not start with an empty log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Members {
+pub struct Members {
     current: BTreeMap<u64, MemberRecord>,
     removed: BTreeSet<u64>,
 }
@@ -150,7 +150,7 @@ impl Members {
     }
 
     /// Returns the current members, ordered by id.
-    pub(crate) fn list(&self) -> Vec<MemberRecord> {
+    pub fn list(&self) -> Vec<MemberRecord> {
         self.current.values().cloned().collect()
     }
 

@@ -15,7 +15,7 @@
 mod convert;
 mod decide;
 mod entries;
-pub(crate) mod etcd_peer;
+pub mod etcd_peer;
 mod force;
 mod from_shadow;
 mod members;
@@ -32,8 +32,8 @@ use tracing::{info, warn};
 
 pub(crate) use self::convert::adopted;
 use self::convert::{Conversion, Start};
-pub(crate) use self::force::responds_at;
-pub(crate) use self::source::Source;
+pub use self::force::responds_at;
+pub use self::source::Source;
 use self::swap::Swap;
 use super::unusable;
 use crate::base::blocking::spawn_blocking;
@@ -42,8 +42,7 @@ use crate::data::data_dir;
 use crate::lease::minimum_ttl;
 
 /// The warning for an etcd that has keys that an adoption leaves behind.
-pub(crate) const V2_KEYS: &str =
-    "etcd's v2 store has keys, which are not converted; move them to the v3 API first";
+pub const V2_KEYS: &str = "etcd's v2 store has keys, which are not converted; move them to the v3 API first";
 
 /// Receives the URLs of each member that an adoption waits for, and the reason. It is not called if etcd has
 /// auth enabled.
@@ -115,14 +114,14 @@ pub(crate) async fn adopt(
 }
 
 /// Returns the paths of etcd's database and WAL.
-pub(crate) fn etcd_paths(config: &Config) -> (PathBuf, PathBuf) {
+pub fn etcd_paths(config: &Config) -> (PathBuf, PathBuf) {
     let member = config.data_dir.join("member");
     let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
     (member.join("snap").join("db"), wal)
 }
 
 /// Refuses a layout of etcd's directories that cannot be adopted. It blocks.
-pub(crate) fn check_paths(config: &Config) -> Result<(), Fault> {
+pub fn check_paths(config: &Config) -> Result<(), Fault> {
     Swap::new(&config.data_dir, config.wal_dir.as_deref())?.check_paths()?;
     let (database, wal) = etcd_paths(config);
     check_wal_dir(&database, &config.data_dir.join("member").join("wal"), &wal)

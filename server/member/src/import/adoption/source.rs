@@ -25,7 +25,7 @@ const USE_A_SNAPSHOT: &str =
     "move the data with `kelson snapshot save` and `kelson snapshot restore` instead";
 
 /// An etcd member that can be adopted.
-pub(crate) struct Source {
+pub struct Source {
     pub database: Database,
     /// They include this member and a voter.
     pub members: Members,
@@ -63,7 +63,7 @@ impl Source {
 
     /// Reads the members and the positions while etcd may be running. A write of etcd's can make it fail. It
     /// blocks.
-    pub(crate) fn inspect(database_path: &Path, wal_path: &Path) -> Result<Self, Fault> {
+    pub fn inspect(database_path: &Path, wal_path: &Path) -> Result<Self, Fault> {
         Self::read(Arc::default(), database_path, wal_path, true)
     }
 
@@ -174,7 +174,7 @@ impl Source {
     }
 
     /// The ids and log positions.
-    pub(crate) fn summary(&self) -> &Summary {
+    pub fn summary(&self) -> &Summary {
         self.wal.summary()
     }
 

@@ -19,7 +19,7 @@ const LEFT: &str = "left";
 
 /// What a leave has written for etcd.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Left {
+pub struct Left {
     pub member_id: u64,
     /// The id of the etcd cluster, which is a digest of the data and the members.
     pub cluster_id: u64,
@@ -61,16 +61,13 @@ impl Left {
 }
 
 /// Returns the record of the leave that has written etcd's files in `data_dir`, if there was one.
-pub(crate) fn record_in(data_dir: &Path) -> Option<Left> {
+pub fn record_in(data_dir: &Path) -> Option<Left> {
     serde_json::from_slice(&fs::read(data_dir.join("member").join(LEFT)).ok()?).ok()
 }
 
 /// Returns the `member` and WAL directories in which a leave has kept Kelson's files, if etcd has logged no
 /// entry since.
-pub(crate) fn kept_copy(
-    data_dir: &Path,
-    wal_dir: Option<&Path>,
-) -> Result<Option<(PathBuf, PathBuf)>, Fault> {
+pub fn kept_copy(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<(PathBuf, PathBuf)>, Fault> {
     let own = Staging::new(data_dir, wal_dir, LEAVING)?.installed();
     let kept = Left::read_if_unused(&own)?.map(|left| own.with_suffix(&left.kept));
     Ok(kept.map(|kept| (kept.member, kept.wal)))

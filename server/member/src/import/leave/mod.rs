@@ -22,7 +22,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::etcd::wal::is_segment;
 use kelson_storage::etcd::{Database, Export, Origin};
 
-pub(crate) use self::left::{Left, kept_copy, record_in};
+pub use self::left::{Left, kept_copy, record_in};
 use self::seed::Data;
 use super::adoption::{adopted, swap};
 use super::exchange::{self, Exchange, Moves};
@@ -40,13 +40,13 @@ const KELSONS: &str = "kelson";
 const ETCDS: &str = "etcd";
 
 /// etcd's quota if its flag is 0. Source: etcd's `DefaultQuotaBytes`.
-pub(crate) const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
+pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 
 /// The remedy for a member that cannot leave.
 const LEAVE_IT_OUT: &str = "leave with the other members, and then replace this one in the etcd cluster";
 
 /// What a leave needs besides the directories.
-pub(crate) struct Options<'a> {
+pub struct Options<'a> {
     /// The keys of encryption at rest.
     pub keys: &'a Keyring,
     /// etcd's quota; `None` if it has none.
@@ -56,7 +56,7 @@ pub(crate) struct Options<'a> {
 }
 
 /// What a member's directory holds after a leave.
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// The files of etcd that it held before, with their ids if the WAL is readable.
     Unchanged(Option<Identity>),
     /// A member of a new etcd cluster, and the directory with Kelson's files.
@@ -73,7 +73,7 @@ pub(crate) enum Outcome {
 }
 
 /// What a leave would find in a member's directory.
-pub(crate) enum Standing {
+pub enum Standing {
     /// etcd's own files, which it does not change.
     Etcds,
     /// A member that has logged nothing since its adoption, and gets etcd's files back.
@@ -83,7 +83,7 @@ pub(crate) enum Standing {
 }
 
 /// The revisions between which an undo has dropped the writes. Either is `None` if its files are unreadable.
-pub(crate) struct Loss {
+pub struct Loss {
     /// That of etcd's database, which can lack the last writes of etcd's WAL.
     pub etcd: Option<u64>,
     /// That of the member's whole log.
@@ -91,13 +91,13 @@ pub(crate) struct Loss {
 }
 
 /// The locked directories of a member that is about to leave.
-pub(crate) struct Leave {
+pub struct Leave {
     exchange: Exchange,
 }
 
 impl Leave {
     /// Locks the directories, and finishes a leave that was interrupted there.
-    pub(crate) fn claim(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
+    pub fn claim(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
         let staging = Staging::new(data_dir, wal_dir, LEAVING)?;
         let restoring = staging.with_suffix(RESTORING).member;
         if exchange::is_unfinished(&restoring) {
@@ -117,7 +117,7 @@ impl Leave {
     }
 
     /// Converts the member's whole log, or the verified snapshot `file`.
-    pub(crate) fn convert(self, file: Option<&Database>, options: &Options<'_>) -> Result<Outcome, Fault> {
+    pub fn convert(self, file: Option<&Database>, options: &Options<'_>) -> Result<Outcome, Fault> {
         let own = self.exchange.own.clone();
         if let Some(kept) = self.finished_undo() {
             let what = format!(
@@ -192,7 +192,7 @@ impl Leave {
     }
 
     /// Returns what [`Self::convert`] would find, and refuses the members that it would refuse.
-    pub(crate) fn standing(self, keys: &Keyring) -> Result<Standing, Fault> {
+    pub fn standing(self, keys: &Keyring) -> Result<Standing, Fault> {
         let own = &self.exchange.own;
         let rescued = match Left::read_if_unused(own)? {
             Some(left) => self.open_whole(&own.with_suffix(&left.kept), None, keys)?,
@@ -242,7 +242,7 @@ impl Leave {
     }
 
     /// Puts back the files that the adoption has kept, whatever the member has logged since.
-    pub(crate) fn undo(self, options: &Options<'_>) -> Result<Outcome, Fault> {
+    pub fn undo(self, options: &Options<'_>) -> Result<Outcome, Fault> {
         let own = &self.exchange.own;
         if let Some(kept) = self.finished_undo() {
             return Ok(Outcome::PutBack {

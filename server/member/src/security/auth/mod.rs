@@ -12,7 +12,7 @@ mod now;
 mod passwords;
 mod peer;
 pub(crate) mod policy;
-pub(crate) mod root_reset;
+pub mod root_reset;
 pub(crate) mod startup;
 mod time_exchange;
 mod tokens;
@@ -25,9 +25,9 @@ use kelson_storage::feature_level::FeatureLevel;
 
 use self::audit::AuditLog;
 pub(crate) use self::now::Now;
-pub(crate) use self::passwords::{Passwords, hash_password};
+pub use self::passwords::{Passwords, hash_password};
 pub(crate) use self::peer::Peer;
-pub(crate) use self::time_exchange::{CLOCK_SKEW_MS_MAX, TimeExchange};
+pub use self::time_exchange::{CLOCK_SKEW_MS_MAX, TimeExchange};
 use self::tokens::Established;
 pub(crate) use self::tokens::{Tokens, new_token_key};
 use crate::config::LogRotation;
@@ -101,7 +101,7 @@ pub(crate) struct Identity {
 }
 
 /// A member's means of identifying clients.
-pub(crate) struct Authenticator {
+pub struct Authenticator {
     /// Issues and verifies tokens.
     pub tokens: Arc<Tokens>,
     /// Compares this member's clocks with those of its peers.
@@ -115,7 +115,7 @@ pub(crate) struct Authenticator {
 
 impl Authenticator {
     /// Reads the JWT keys and opens the audit log. The error names the flag and the cause.
-    pub(crate) fn new(settings: &AuthSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
+    pub fn new(settings: &AuthSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
         let audit = settings
             .audit_log
             .as_ref()

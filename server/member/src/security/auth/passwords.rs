@@ -25,7 +25,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const HASHES_MAX: usize = 64 * 1024;
 
 /// Hashes and verifies passwords.
-pub(crate) struct Passwords {
+pub struct Passwords {
     cost: u32,
     /// The threads for logins, which anybody can ask for: half of the cores, so that the others serve
     /// requests.
@@ -132,7 +132,7 @@ impl Passwords {
 }
 
 /// Returns a salted hash in the form that etcd writes. It blocks. `cost` must be within 4 to 31.
-pub(crate) fn hash_password(password: &str, cost: u32) -> Result<Secret, ClientError> {
+pub fn hash_password(password: &str, cost: u32) -> Result<Secret, ClientError> {
     check_length(password)?;
     let hash = bcrypt::hash_with_result(password, cost)
         .map_err(|_| ClientError::other(Code::Internal, "bcrypt: cannot draw a salt"))?;

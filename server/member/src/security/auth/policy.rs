@@ -132,7 +132,7 @@ mod tests {
     /// Returns the path of every RPC that the `.proto` files of the client API declare.
     fn declared_rpcs() -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/etcd");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto/etcd");
         for file in std::fs::read_dir(directory).unwrap() {
             let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
             let (mut package, mut service) = ("", "");

@@ -26,7 +26,7 @@ const FILE_BYTES_MAX: u64 = 4096;
 
 /// A request for a new root password. It has no `Debug`, so that the hash cannot reach a log.
 #[derive(Deserialize, Serialize)]
-pub(crate) struct RootReset {
+pub struct RootReset {
     format: u32,
     /// The cluster that it is for.
     pub cluster_id: u64,
@@ -40,7 +40,7 @@ pub(crate) struct RootReset {
 
 impl RootReset {
     /// Describes a request for the password with the bcrypt hash `hash`.
-    pub(crate) fn new(cluster_id: u64, member_id: u64, valid_from: u64, hash: &Secret) -> Self {
+    pub fn new(cluster_id: u64, member_id: u64, valid_from: u64, hash: &Secret) -> Self {
         Self {
             format: FORMAT,
             cluster_id,
@@ -56,12 +56,12 @@ impl RootReset {
     }
 
     /// Returns the path of the request in `data_dir`.
-    pub(crate) fn path(data_dir: &Path) -> PathBuf {
+    pub fn path(data_dir: &Path) -> PathBuf {
         data_dir.join("member").join("root-reset")
     }
 
     /// Durably writes the request, in place of any earlier one. The caller must hold the directory's lock.
-    pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
+    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let (disk, path) = (RealDisk::new(), Self::path(data_dir));
         let (line, fresh) = (serde_json::to_string(self)?, path.with_extension("tmp"));
         remove_if_present(&disk, &fresh)?;
@@ -106,7 +106,7 @@ impl RootReset {
 
 /// Gives `file` to the owner of the member's directory, which could not open a file that was created through
 /// `sudo`.
-pub(crate) fn give_to_member(data_dir: &Path, file: &Path) -> io::Result<()> {
+pub fn give_to_member(data_dir: &Path, file: &Path) -> io::Result<()> {
     let directory = data_dir.join("member").metadata()?;
     if file.symlink_metadata()?.uid() == directory.uid() {
         return Ok(());

@@ -17,7 +17,7 @@ use super::tokens::{TokenReport, Tokens};
 
 /// Largest difference between two wall clocks that is not reported, in milliseconds. Source: etcd's
 /// `rafthttp/probing_status.go`.
-pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 1000;
+pub const CLOCK_SKEW_MS_MAX: u64 = 1000;
 /// Time for which a measurement counts. Members exchange reports once a second.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(5);
 /// Least time between two log lines about one peer.
@@ -40,7 +40,7 @@ struct Measurement {
 }
 
 /// One member's end of the exchange.
-pub(crate) struct TimeExchange {
+pub struct TimeExchange {
     tokens: Arc<Tokens>,
     peers: Mutex<BTreeMap<u64, Measurement>>,
 }

@@ -27,7 +27,7 @@ pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Refusal> {
 }
 
 /// Returns the SHA-256 of a certificate in DER, in hexadecimal.
-pub(crate) fn fingerprint(der: &[u8]) -> String {
+pub fn fingerprint(der: &[u8]) -> String {
     hex(digest(&SHA256, der).as_ref())
 }
 

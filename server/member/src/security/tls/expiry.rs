@@ -24,11 +24,11 @@ use crate::config::tls::Security;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Most fingerprints that are reported for one file. A bundle of all public CAs has fewer certificates.
-pub(crate) const FINGERPRINTS_MAX: usize = 200;
+pub const FINGERPRINTS_MAX: usize = 200;
 
 /// The certificate of one file that expires first.
 #[derive(Clone, Debug)]
-pub(crate) struct Expiry {
+pub struct Expiry {
     /// The flag that names the file or generates it, without its dashes.
     pub flag: &'static str,
     /// The certificate's subject, unescaped.
@@ -169,11 +169,7 @@ impl Certificates {
 }
 
 /// Returns the expiry of each file in use, as [`Certificates::expiries`] does. It blocks.
-pub(crate) fn check(
-    security: &Security,
-    clients: Option<Acceptor>,
-    peers: Arc<PeerTransport>,
-) -> Vec<Expiry> {
+pub fn check(security: &Security, clients: Option<Acceptor>, peers: Arc<PeerTransport>) -> Vec<Expiry> {
     let security = security.clone();
     Sources {
         security,

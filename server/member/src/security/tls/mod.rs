@@ -11,10 +11,10 @@
 //! `wording.rs` explains a refusal.
 
 mod bundle;
-pub(crate) mod certificate;
+pub mod certificate;
 pub(crate) mod clients;
 mod constraints;
-pub(crate) mod expiry;
+pub mod expiry;
 mod flaws;
 mod issuer;
 mod key_pair;
@@ -51,14 +51,14 @@ pub(crate) use self::expiry::{Certificates, Expiry};
 use self::expiry::{InUse, Validity};
 pub(crate) use self::flaws::{Flaw, FlawKind};
 use self::key_pair::ReloadedPair;
-pub(crate) use self::name::common_name_in;
+pub use self::name::common_name_in;
 // Also the path of release 0.1.0.
 pub use self::rejections::{Endpoint, Rejections};
 use self::reload::Reloaded;
 pub use self::san::belongs_to;
 pub use self::self_signed::self_signed;
 use self::verifiers::ClientVerifier;
-pub(crate) use self::wording::wrong_dates_in;
+pub use self::wording::wrong_dates_in;
 use crate::config::tls::TlsSettings;
 #[doc(hidden)]
 pub use crate::config::tls_policy::Policy;

@@ -42,7 +42,7 @@ impl Name {
 }
 
 /// Returns the common name of a certificate in DER; empty if it has none or is malformed.
-pub(crate) fn common_name_in(certificate: &[u8]) -> String {
+pub fn common_name_in(certificate: &[u8]) -> String {
     let subject = parse(certificate).and_then(|certificate| Name::of(certificate.subject()));
     subject.map_or_else(|_| String::new(), |subject| subject.common_name().to_owned())
 }

@@ -87,7 +87,7 @@ pub(super) fn in_plain_words(error: io::Error) -> io::Error {
 ///
 /// A server that refuses a client's certificate often closes the connection before the client has read why. A
 /// file that cannot be read gives `None`, because its loader reports that.
-pub(crate) fn wrong_dates_in(file: &Path) -> Option<String> {
+pub fn wrong_dates_in(file: &Path) -> Option<String> {
     // A pipe can be read only once, and the loader needs it.
     if !file.is_file() {
         return None;

@@ -28,7 +28,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time for which a member without data waits for its own peer URLs to resolve. Source: etcd's
 /// `advertiseMatchesCluster`.
-pub(in crate::member::server) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(in crate::server) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NEVER_BOOTSTRAPS: &str = "this member's cluster is known to exist (see `member/known` in the data directory), so it does not bootstrap an empty one. Start it on \
     the data directory that it last ran on, or add it to the running cluster. If a new, empty cluster is wanted, delete the \

@@ -2,7 +2,7 @@
 //! discovery protocol (`service.rs`).
 
 mod service;
-pub(crate) mod srv;
+pub mod srv;
 
 use crate::config::discovery::Discovery;
 use crate::config::{ClusterSettings, Config};

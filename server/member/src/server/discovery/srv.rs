@@ -14,7 +14,7 @@ use crate::base::blocking::spawn_blocking;
 use crate::base::socket::dns;
 use crate::config::Config;
 use crate::config::urls::{Url, same_endpoints};
-use crate::member::server::decision::RESOLVE_TIMEOUT;
+use crate::server::decision::RESOLVE_TIMEOUT;
 
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -38,11 +38,7 @@ pub(super) async fn members(config: &Config, domain: &str, suffix: &str) -> Resu
 
 /// Returns the URLs in the SRV records of `service`, with TLS and then without, and the failures of the two
 /// queries.
-pub(crate) async fn look_up(
-    service: &str,
-    suffix: &str,
-    domain: &str,
-) -> Result<(Vec<Url>, Vec<String>), String> {
+pub async fn look_up(service: &str, suffix: &str, domain: &str) -> Result<(Vec<Url>, Vec<String>), String> {
     let (mut urls, mut failures) = (Vec::new(), Vec::new());
     for (scheme, ssl) in [("https", "-ssl"), ("http", "")] {
         let name = format!("_{service}{ssl}{suffix}._tcp.{domain}");

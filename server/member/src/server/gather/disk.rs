@@ -14,11 +14,11 @@ use crate::config::{Config, Settings};
 use crate::data::data_dir::{DataDir, is_bbolt};
 use crate::data::marks::Marks;
 use crate::import::{adoption, restore};
-use crate::member::server::decision::{Data, Disk, Evidence, Mark, Token};
+use crate::server::decision::{Data, Disk, Evidence, Mark, Token};
 
 /// Returns the facts about a directory that must not be claimed yet, or `None` for any other directory. It
 /// changes nothing.
-pub(in crate::member::server) fn before_claim(config: &Config) -> Option<Disk> {
+pub(in crate::server) fn before_claim(config: &Config) -> Option<Disk> {
     let (mut cluster, has_member) = (
         Evidence::None,
         config.data_dir.join("member").symlink_metadata().is_ok(),
@@ -47,7 +47,7 @@ pub(in crate::member::server) fn before_claim(config: &Config) -> Option<Disk> {
 }
 
 /// Returns the facts of a claimed directory.
-pub(in crate::member::server) fn claimed(settings: &Settings, data_dir: &DataDir) -> Result<Disk, Fault> {
+pub(in crate::server) fn claimed(settings: &Settings, data_dir: &DataDir) -> Result<Disk, Fault> {
     let (config, marks) = (&settings.config, Marks::of(&settings.config));
     let is_used = data_dir.recorded().is_some_and(|recorded| recorded.started);
     let cluster = match adoption::has_kept_files(config) {
@@ -91,7 +91,7 @@ fn obeys_removal(settings: &Settings) -> bool {
 
 /// Returns the member's records of its own and its peers' earlier runs. They are empty if they cannot be
 /// read.
-pub(in crate::member::server) fn records(config: &Config) -> Records {
+pub(in crate::server) fn records(config: &Config) -> Records {
     offline::records(Arc::new(config.disk()), &config.data_dir).unwrap_or_default()
 }
 

@@ -29,7 +29,7 @@ pub(super) fn flags(settings: &Settings) -> Flags {
 
 /// Returns why a start would fail before it has claimed the directory or asked a peer. It changes nothing,
 /// and blocks.
-pub(crate) fn refusal_before_claim(settings: &Settings) -> Option<String> {
+pub fn refusal_before_claim(settings: &Settings) -> Option<String> {
     let facts = Facts {
         disk: disk::before_claim(&settings.config)?,
         flags: flags(settings),

@@ -18,11 +18,11 @@ use crate::config::urls::{Url, same_endpoints};
 use crate::config::{Config, Settings};
 use crate::data::data_dir::Identity;
 use crate::import::adoption::etcd_peer;
-use crate::member::server::decision::{Listing, Peer, PeerState, Peers, View};
+use crate::server::decision::{Listing, Peer, PeerState, Peers, View};
 
 /// The URLs to ask, and the identity of the member that asks.
 #[derive(Clone)]
-pub(in crate::member::server) struct PeerProbe {
+pub(in crate::server) struct PeerProbe {
     own: Identity,
     name: String,
     /// This member's own peer URLs, sorted.
@@ -44,13 +44,13 @@ pub(in crate::member::server) struct PeerProbe {
 
 /// Returns the timeout of one request, which covers a dial, a TLS handshake and the peer's confirmation of
 /// its quorum.
-pub(in crate::member::server) fn request_timeout(config: &Config) -> Duration {
+pub(in crate::server) fn request_timeout(config: &Config) -> Duration {
     4 * config.cluster.election_timeout + Duration::from_secs(1)
 }
 
 impl PeerProbe {
     /// Returns the probe of a member without data. It also asks `former_peers`.
-    pub(in crate::member::server) fn without_data(
+    pub(in crate::server) fn without_data(
         settings: &Settings,
         initial: &Bootstrap,
         former_peers: &[String],
@@ -82,11 +82,7 @@ impl PeerProbe {
 
     /// Returns the probe of the member `own`, whose data directory has recorded the peer `urls`. The URLs in
     /// `--initial-cluster` are tried too, because they may be newer.
-    pub(in crate::member::server) fn with_data(
-        settings: &Settings,
-        own: Identity,
-        urls: Vec<String>,
-    ) -> Self {
+    pub(in crate::server) fn with_data(settings: &Settings, own: Identity, urls: Vec<String>) -> Self {
         let listed = settings.config.cluster.initial_cluster.split(',');
         let seeds = listed.filter_map(|entry| Some(entry.split_once('=')?.1.trim().to_owned()));
         Self::new(settings, own, urls, seeds.collect())
@@ -127,12 +123,12 @@ impl PeerProbe {
     }
 
     /// Returns this member's peer URLs.
-    pub(in crate::member::server) fn peer_urls(&self) -> Vec<String> {
+    pub(in crate::server) fn peer_urls(&self) -> Vec<String> {
         self.peer_urls.clone()
     }
 
     /// Asks all URLs concurrently.
-    pub(in crate::member::server) async fn ask(&self, transport: &dyn Transport) -> Peers {
+    pub(in crate::server) async fn ask(&self, transport: &dyn Transport) -> Peers {
         let request = async |url: String| {
             let state = tokio::time::timeout(self.timeout, self.state_at(transport, &url)).await;
             let state = state.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));

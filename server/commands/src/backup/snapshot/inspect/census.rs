@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use kelson_storage::key_value::KeyValue;
 
-use crate::base::key_text::bounded;
-use crate::cli::backup::kubernetes::keys::{Root, after_part};
-use crate::cli::backup::kubernetes::value::Form;
+use crate::backup::kubernetes::keys::{Root, after_part};
+use crate::backup::kubernetes::value::Form;
+use kelson_member::base::key_text::bounded;
 
 /// Most forms that keys share. A key with a further form has a copy of its own, which is freed with the key's
 /// next change. So a history in which every value has another form does not fill the memory.

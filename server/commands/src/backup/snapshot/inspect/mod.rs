@@ -14,13 +14,13 @@ use serde_json::json;
 
 use self::census::{Census, Group, NOT_ENCRYPTED};
 use super::input::{self, Input};
-use crate::base::key_text::{bounded, escape};
-use crate::cli::backup::kubernetes::keys::{ETCD_PREFIX, Root};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, KEYS, PREFIX, WRITE_OUT};
-use crate::cli::common::output::{CommandError, say};
-use crate::frontend::status_page::units::bytes;
+use crate::backup::kubernetes::keys::{ETCD_PREFIX, Root};
+use crate::common::arguments::Arguments;
+use crate::common::command::{Command, Takes};
+use crate::common::flag::{Flag, KEYS, PREFIX, WRITE_OUT};
+use crate::common::output::{CommandError, say};
+use kelson_member::base::key_text::{bounded, escape};
+use kelson_member::frontend::status_page::units::bytes;
 
 /// Most characters to which the prefixes are padded. A longer prefix shifts only its own line.
 const PREFIX_COLUMNS_MAX: usize = 64;

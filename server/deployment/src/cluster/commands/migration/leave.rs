@@ -5,18 +5,18 @@ use std::io::Write;
 use anyhow::anyhow;
 
 use super::{CERTIFICATES, MACHINES, MigrationInputs, is_stacked, parse_image};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::commands::shared::{CONSENT, LOGIN};
-use crate::cli::deployment::cluster::desired::record::Record;
-use crate::cli::deployment::cluster::migration::checks;
-use crate::cli::deployment::cluster::migration::outage::Outage;
-use crate::cli::deployment::cluster::migration::run::Ending;
-use crate::cli::deployment::cluster::plan;
-use crate::cli::deployment::cluster::run::{Consent, tell};
-use crate::cli::deployment::host_migration::protocol::{Findings, Manager, Request, Server};
+use crate::cluster::commands::shared::{CONSENT, LOGIN};
+use crate::cluster::desired::record::Record;
+use crate::cluster::migration::checks;
+use crate::cluster::migration::outage::Outage;
+use crate::cluster::migration::run::Ending;
+use crate::cluster::plan;
+use crate::cluster::run::{Consent, tell};
+use crate::host_migration::protocol::{Findings, Manager, Request, Server};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
 
 const NEVER_MIGRATED: &str = "None of the reachable hosts has ever run Kelson. If a playbook rebuilt them, \
      their etcd DOES NOT HAVE THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";

@@ -8,26 +8,26 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 
 use super::shared::{self, BINARY};
-use crate::base::escape::shell_word;
-use crate::base::key_text::printable;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::connection;
-use crate::cli::common::flag::{ETCDCTL, Flag};
-use crate::cli::common::output::{CommandError, say};
-use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
-use crate::cli::deployment::cluster::desired::checked_address;
-use crate::cli::deployment::cluster::desired::record::{MigrationRecord, Record};
-use crate::cli::deployment::cluster::migration::api_servers;
-use crate::cli::deployment::cluster::migration::fleet::{Access, Fleet, MACHINES_MAX};
-use crate::cli::deployment::cluster::migration::run::{Ending, Migration};
-use crate::cli::deployment::cluster::run::{Consent, ask, tell};
-use crate::cli::deployment::host_migration::is_name_for_etcd;
-use crate::cli::deployment::host_migration::protocol::{Findings, Login, Options, Server};
-use crate::cli::deployment::setup::cluster_env::{self, ClusterEnv};
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::names::check_login;
-use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::{directory_operand, syntax_error};
+use crate::cluster::desired::binary::{Binary, Recipients};
+use crate::cluster::desired::checked_address;
+use crate::cluster::desired::record::{MigrationRecord, Record};
+use crate::cluster::migration::api_servers;
+use crate::cluster::migration::fleet::{Access, Fleet, MACHINES_MAX};
+use crate::cluster::migration::run::{Ending, Migration};
+use crate::cluster::run::{Consent, ask, tell};
+use crate::host_migration::is_name_for_etcd;
+use crate::host_migration::protocol::{Findings, Login, Options, Server};
+use crate::setup::cluster_env::{self, ClusterEnv};
+use crate::setup::directory::Directory;
+use crate::setup::names::check_login;
+use crate::setup::secrets::CLUSTER_ID_FILE;
+use crate::setup::{directory_operand, syntax_error};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::connection;
+use kelson_commands::common::flag::{ETCDCTL, Flag};
+use kelson_commands::common::output::{CommandError, say};
+use kelson_member::base::escape::shell_word;
+use kelson_member::base::key_text::printable;
 
 #[rustfmt::skip]
 const MACHINES: &[Flag] = &[

@@ -14,25 +14,25 @@ use anyhow::Context;
 
 use self::survey::Survey;
 use super::shared::{self, CONSENT, LOGIN};
-use crate::base::escape::shell_word;
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{ETCDCTL, Flag};
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::binary::{Binary, Recipients};
-use crate::cli::deployment::cluster::desired::{Credentials, Layout, Scope, checked_address};
-use crate::cli::deployment::cluster::forecast::Forecast;
-use crate::cli::deployment::cluster::run::{Consent, ask, tell};
-use crate::cli::deployment::cluster::world::{Intent, Suffrage, World};
-use crate::cli::deployment::cluster::{notices, plan};
-use crate::cli::deployment::setup::cluster_env::{self, ClusterEnv};
-use crate::cli::deployment::setup::digest::sha256_hex;
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::names::check_login;
-use crate::cli::deployment::setup::pull::{self, Listing, Login, Update};
-use crate::cli::deployment::setup::secrets::CLUSTER_ID_FILE;
-use crate::cli::deployment::setup::{directory_operand, syntax_error};
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::binary::{Binary, Recipients};
+use crate::cluster::desired::{Credentials, Layout, Scope, checked_address};
+use crate::cluster::forecast::Forecast;
+use crate::cluster::run::{Consent, ask, tell};
+use crate::cluster::world::{Intent, Suffrage, World};
+use crate::cluster::{notices, plan};
+use crate::setup::cluster_env::{self, ClusterEnv};
+use crate::setup::digest::sha256_hex;
+use crate::setup::directory::Directory;
+use crate::setup::names::check_login;
+use crate::setup::pull::{self, Listing, Login, Update};
+use crate::setup::secrets::CLUSTER_ID_FILE;
+use crate::setup::{directory_operand, syntax_error};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::{ETCDCTL, Flag};
+use kelson_commands::common::output::CommandError;
+use kelson_member::base::escape::shell_word;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{anyhow, bail};
 
-use crate::cli::deployment::cluster::desired::checked_address;
-use crate::cli::deployment::cluster::remote::machine::{Remote, open_all};
-use crate::cli::deployment::cluster::world::Data;
-use crate::cli::deployment::setup::cluster_env::{self, ClusterEnv};
-use crate::cli::deployment::setup::directory::{Directory, MEMBER_SETTINGS};
-use crate::cli::deployment::setup::environment::CLUSTER_TOKEN;
-use crate::cli::deployment::setup::names::{MemberAddress, check_login};
-use crate::cli::deployment::setup::pull::{Installation, Listing};
-use crate::cli::deployment::setup::secrets::{CLUSTER_ID_FILE, new_token};
-use crate::cli::deployment::setup::{clients, revocation, settings, trust_log};
-use crate::config::urls::Url;
+use crate::cluster::desired::checked_address;
+use crate::cluster::remote::machine::{Remote, open_all};
+use crate::cluster::world::Data;
+use crate::setup::cluster_env::{self, ClusterEnv};
+use crate::setup::directory::{Directory, MEMBER_SETTINGS};
+use crate::setup::environment::CLUSTER_TOKEN;
+use crate::setup::names::{MemberAddress, check_login};
+use crate::setup::pull::{Installation, Listing};
+use crate::setup::secrets::{CLUSTER_ID_FILE, new_token};
+use crate::setup::{clients, revocation, settings, trust_log};
+use kelson_member::config::urls::Url;
 
 /// Most machines that are read. A report lists at most 64 members.
 const MACHINES_MAX: usize = 128;

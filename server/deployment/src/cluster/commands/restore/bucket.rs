@@ -3,10 +3,10 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use crate::archive::google::credential_file::{KEY_VARIABLE, PATH_VARIABLE};
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::setup::settings::CONFIG_DIRECTORY;
-use crate::config::archive::{Location, Provider};
+use crate::cluster::desired::DesiredMember;
+use crate::setup::settings::CONFIG_DIRECTORY;
+use kelson_member::archive::google::credential_file::{KEY_VARIABLE, PATH_VARIABLE};
+use kelson_member::config::archive::{Location, Provider};
 
 /// Returns the variables of `member` that an export from `url` needs besides those that
 /// `workstation_variable` looks up. `root` is the cluster's directory.

@@ -9,18 +9,18 @@ use anyhow::{anyhow, bail};
 
 use self::snapshot::{Snapshot, Source};
 use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
-use crate::cli::backup::snapshot::revision::{clock_revision, unix_microseconds};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::{Flag, IDENTITY};
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::record::{Record, Restore};
-use crate::cli::deployment::cluster::desired::{DesiredMember, Layout, initial_cluster};
-use crate::cli::deployment::cluster::observe::Site;
-use crate::cli::deployment::cluster::run::{Consent, Run};
-use crate::cli::deployment::cluster::world::{Goal, Recovery, Role, World};
-use crate::cli::deployment::setup::secrets::new_token;
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::record::{Record, Restore};
+use crate::cluster::desired::{DesiredMember, Layout, initial_cluster};
+use crate::cluster::observe::Site;
+use crate::cluster::run::{Consent, Run};
+use crate::cluster::world::{Goal, Recovery, Role, World};
+use crate::setup::secrets::new_token;
+use kelson_commands::backup::snapshot::revision::{clock_revision, unix_microseconds};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::{Flag, IDENTITY};
+use kelson_commands::common::output::CommandError;
 
 /// How far the new revision jumps if the clock yields no higher revision than the known ones. The members
 /// accept writes until they are stopped, so their revision may exceed the one that they reported. The gap

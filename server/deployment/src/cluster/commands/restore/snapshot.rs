@@ -12,17 +12,17 @@ use kelson_storage::etcd::{Database, Status};
 use tempfile::{NamedTempFile, TempPath};
 
 use super::bucket;
-use crate::base::envelope::{AGE_MAGIC, Identities};
-use crate::cli::backup::snapshot::input::{self, Input};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::flag::KEYS;
-use crate::cli::common::output::CommandError;
-use crate::cli::common::progress;
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::desired::record::{SNAPSHOT_COPY, SNAPSHOT_PART};
-use crate::cli::deployment::cluster::run::tell;
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::init::ARCHIVE_KEY;
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::desired::record::{SNAPSHOT_COPY, SNAPSHOT_PART};
+use crate::cluster::run::tell;
+use crate::setup::directory::Directory;
+use crate::setup::init::ARCHIVE_KEY;
+use kelson_commands::backup::snapshot::input::{self, Input};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::flag::KEYS;
+use kelson_commands::common::output::CommandError;
+use kelson_commands::common::progress;
+use kelson_member::base::envelope::{AGE_MAGIC, Identities};
 
 /// Where the data of a restore comes from.
 pub(super) enum Source {

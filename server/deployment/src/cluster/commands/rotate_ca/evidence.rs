@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::ending::unloaded_flag;
-use crate::cli::deployment::cluster::remote::pause;
-use crate::cli::diagnosis::status::client_certificates::in_use;
-use crate::frontend::status_page::report::Report;
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::ending::unloaded_flag;
+use crate::cluster::remote::pause;
+use kelson_commands::diagnosis::status::client_certificates::in_use;
+use kelson_member::frontend::status_page::report::Report;
 
 /// How long to wait for the next member to load the directory's files. A member polls its files every 5 s.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,17 +10,17 @@ use std::io::Write;
 use anyhow::anyhow;
 
 use super::shared::{self, CONNECTION, CONSENT};
-use crate::cli::common::arguments::Arguments;
-use crate::cli::common::command::{Command, Takes};
-use crate::cli::common::flag::Flag;
-use crate::cli::common::output::CommandError;
-use crate::cli::deployment::cluster::act::Cluster;
-use crate::cli::deployment::cluster::desired::{Layout, Scope};
-use crate::cli::deployment::cluster::notices;
-use crate::cli::deployment::cluster::run::{Consent, Run, tell};
-use crate::cli::deployment::cluster::world::{Goal, Intent, Restarts};
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::rotation::{Rotation, Stage};
+use crate::cluster::act::Cluster;
+use crate::cluster::desired::{Layout, Scope};
+use crate::cluster::notices;
+use crate::cluster::run::{Consent, Run, tell};
+use crate::cluster::world::{Goal, Intent, Restarts};
+use crate::setup::directory::Directory;
+use crate::setup::rotation::{Rotation, Stage};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -4,8 +4,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::model::url;
-use crate::cli::deployment::cluster::decide::decide;
-use crate::cli::deployment::cluster::world::{
+use crate::cluster::decide::decide;
+use crate::cluster::world::{
     Condition, Data, Entry, Fallback, Goal, HostState, Identity, Intent, LogPosition, Machine, Next, Reach,
     Recovery, Restarts, Role, RunState, Suffrage, View, World,
 };

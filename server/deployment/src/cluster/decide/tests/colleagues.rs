@@ -6,9 +6,9 @@ use rand::{RngExt, SeedableRng};
 use super::model::{Fault, Settings, url};
 use super::operator::{Command, Ending, Operator};
 use super::{APPLY, FINISHED, SHAPES, assert_converged, heal, lose_disk, running, strike};
-use crate::cli::deployment::cluster::desired::record::Record;
-use crate::cli::deployment::cluster::world::Role::Voter;
-use crate::cli::deployment::setup::trust_log::{Change, Log};
+use crate::cluster::desired::record::Record;
+use crate::cluster::world::Role::Voter;
+use crate::setup::trust_log::{Change, Log};
 
 const SEEDS: u64 = 300;
 const COMMANDS_PER_SEED: usize = 8;

@@ -3,8 +3,8 @@
 use super::model::BAD_VERSION;
 use super::operator::{Command, Ending, Operator};
 use super::{APPLY, FINISHED, running};
-use crate::cli::deployment::cluster::world::Role::Voter;
-use crate::cli::deployment::cluster::world::Step;
+use crate::cluster::world::Role::Voter;
+use crate::cluster::world::Step;
 
 /// Returns the steps in the numbered rows of the table in `cluster/mod.rs`.
 fn documented_steps() -> Vec<&'static str> {

@@ -14,13 +14,11 @@ use self::model::{BAD_VERSION, Fault, Model};
 use self::operator::{Command, Ending, Operator};
 use super::situation::Situation;
 use super::{decide, preconditions};
-use crate::cli::deployment::cluster::forecast::Forecast;
-use crate::cli::deployment::cluster::plan;
-use crate::cli::deployment::cluster::world::Role::{Replica, Voter, Witness};
-use crate::cli::deployment::cluster::world::{
-    Goal, Intent, Next, Reach, Restarts, Role, RunState, Step, THE_BINARY, World,
-};
-use crate::cli::deployment::setup::trust_log::Change;
+use crate::cluster::forecast::Forecast;
+use crate::cluster::plan;
+use crate::cluster::world::Role::{Replica, Voter, Witness};
+use crate::cluster::world::{Goal, Intent, Next, Reach, Restarts, Role, RunState, Step, THE_BINARY, World};
+use crate::setup::trust_log::Change;
 
 const APPLY: Command = Command::Apply(Restarts::StoppedOrChanged);
 const FINISHED: Ending = Ending::Done(Vec::new());

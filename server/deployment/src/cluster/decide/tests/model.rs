@@ -1,10 +1,10 @@
 //! [`Model`]: machines and members as they really are, of which `decide` sees only what a run could observe.
 
-use crate::cli::deployment::cluster::world::{
+use crate::cluster::world::{
     Condition, Data, Entry, Fallback, HostState, Identity, Intent, Machine, Reach, Role, RunState, Suffrage,
     View, World,
 };
-use crate::cli::deployment::setup::trust_log::{Change, Log};
+use crate::setup::trust_log::{Change, Log};
 
 /// The version of the settings with which every member exits.
 pub(super) const BAD_VERSION: u32 = 666;

@@ -1,13 +1,13 @@
 //! [`Operator`]: runs commands on a [`Model`], and checks each step against the rules that a run must keep.
 
 use super::model::{BAD_VERSION, Disk, Fault, History, Model, url};
-use crate::cli::deployment::cluster::decide::{decide, undo};
-use crate::cli::deployment::cluster::desired::record::{Record, Restore};
-use crate::cli::deployment::cluster::forecast::Forecast;
-use crate::cli::deployment::cluster::world::{
+use crate::cluster::decide::{decide, undo};
+use crate::cluster::desired::record::{Record, Restore};
+use crate::cluster::forecast::Forecast;
+use crate::cluster::world::{
     Entry, Goal, Intent, LogPosition, Next, Recovery, Restarts, Role, RunState, Step, Suffrage, World,
 };
-use crate::cli::deployment::setup::trust_log::Change;
+use crate::setup::trust_log::Change;
 
 /// Most decisions of a run that ends.
 const DECISIONS_MAX: usize = 500;

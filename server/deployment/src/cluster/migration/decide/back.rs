@@ -9,7 +9,7 @@
 //! That keeps the writes which the other members have accepted meanwhile.
 
 use super::{Memory, Next, Step, World};
-use crate::cli::deployment::host_migration::protocol::{Log, Server, State};
+use crate::host_migration::protocol::{Log, Server, State};
 
 pub(super) fn next(world: &World, memory: &Memory) -> Next {
     if let Some(cause) = &memory.staying {

@@ -1,7 +1,7 @@
 //! The rules of the migration to Kelson.
 
 use super::{Memory, Next, Step, World};
-use crate::cli::deployment::host_migration::protocol::{Server, State};
+use crate::host_migration::protocol::{Server, State};
 
 /// The steps of a migration that begins while etcd is in charge everywhere. Only the last one stops etcd.
 const BEGINNING: [Step; 5] = [

@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cli::deployment::host_migration::protocol::{Log, Server, State};
+use crate::host_migration::protocol::{Log, Server, State};
 
 /// One member's machine.
 #[derive(Clone)]

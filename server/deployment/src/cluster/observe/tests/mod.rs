@@ -10,15 +10,15 @@ use super::progress::{Failure, Progress};
 use super::revocations::Revocations;
 use super::undone::Comparison;
 use super::{ownership, start, target, validity};
-use crate::cli::deployment::cluster::desired::{self, Credentials, DesiredMember, Layout, Scope};
-use crate::cli::deployment::cluster::preflight;
-use crate::cli::deployment::cluster::remote::facts::{Facts, Listener};
-use crate::cli::deployment::cluster::world::{Condition, Data, Entry, Identity, Suffrage, View};
-use crate::cli::deployment::setup::certificate;
-use crate::cli::deployment::setup::digest::sha256_hex;
-use crate::cli::deployment::setup::directory::Directory;
-use crate::cli::deployment::setup::trust_log::Log;
-use crate::cli::deployment::setup::{certs, init, revocation};
+use crate::cluster::desired::{self, Credentials, DesiredMember, Layout, Scope};
+use crate::cluster::preflight;
+use crate::cluster::remote::facts::{Facts, Listener};
+use crate::cluster::world::{Condition, Data, Entry, Identity, Suffrage, View};
+use crate::setup::certificate;
+use crate::setup::digest::sha256_hex;
+use crate::setup::directory::Directory;
+use crate::setup::trust_log::Log;
+use crate::setup::{certs, init, revocation};
 
 /// Returns a new directory with the member `m1`.
 fn new_directory() -> tempfile::TempDir {

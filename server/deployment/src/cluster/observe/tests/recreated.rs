@@ -1,13 +1,13 @@
 //! What a machine keeps, and what it gets from the cluster directory, when its member is re-created.
 
 use super::{foreign_certificate, member, member_with, running, set};
-use crate::cli::deployment::cluster::desired::DesiredMember;
-use crate::cli::deployment::cluster::observe::recreation;
-use crate::cli::deployment::cluster::observe::unconfirmed::Unconfirmed;
-use crate::cli::deployment::cluster::remote::facts::Facts;
-use crate::cli::deployment::cluster::world::Intent;
-use crate::cli::deployment::setup::certificate::{self, Certificate};
-use crate::cli::deployment::setup::{env_file, revocation};
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::observe::recreation;
+use crate::cluster::observe::unconfirmed::Unconfirmed;
+use crate::cluster::remote::facts::Facts;
+use crate::cluster::world::Intent;
+use crate::setup::certificate::{self, Certificate};
+use crate::setup::{env_file, revocation};
 
 #[test]
 fn a_recreated_member_keeps_only_the_files_that_another_tool_has_renewed() {

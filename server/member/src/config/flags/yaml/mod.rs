@@ -91,7 +91,7 @@ pub(super) fn read(input: &[u8]) -> Result<Document, String> {
 }
 
 /// Reads the first document as JSON in which every scalar is a string.
-pub(crate) fn to_json(input: &[u8]) -> Result<Value, String> {
+pub fn to_json(input: &[u8]) -> Result<Value, String> {
     fn convert(node: Node) -> Value {
         match node {
             Node::Null => Value::Null,

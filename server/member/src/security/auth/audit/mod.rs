@@ -34,7 +34,7 @@ const DENIALS: [ClientError; 6] = [
 ];
 
 /// The destination of `--audit-log`.
-pub(crate) struct AuditLog(LineLog);
+pub struct AuditLog(LineLog);
 
 impl AuditLog {
     pub(super) fn open(output: &LogOutput, rotation: Option<&LogRotation>) -> Result<Self, String> {

@@ -39,7 +39,7 @@ const ENTRY_BYTES: usize = 128;
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
 /// The token provider of one member.
-pub(crate) struct Tokens {
+pub struct Tokens {
     kind: Kind,
     ttl: Duration,
     remembered: Mutex<Remembered>,

@@ -6,7 +6,7 @@ mod model;
 
 use self::model::Model;
 use super::{Memory, Next, Step, decide};
-use crate::cli::deployment::host_migration::protocol::Server;
+use crate::host_migration::protocol::Server;
 
 /// The numbers of voters and of learners.
 const SHAPES: [(usize, usize); 4] = [(1, 0), (3, 0), (3, 1), (5, 0)];

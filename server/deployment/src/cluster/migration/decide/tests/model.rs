@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::super::{Machine, Outcome, Step, World};
-use crate::cli::deployment::host_migration::protocol::{
+use crate::host_migration::protocol::{
     ApiServer, Data, Directories, Log, Manager, Server, State, Status, Trace,
 };
 
