@@ -6,13 +6,11 @@
 //!
 //! To add a mutant, guard the bug with `mutant!` and append its name to [`MUTANTS`].
 
-use kelson_storage::instrument::mutant_numbers::{name_of, number_of};
-
 /// A deliberate bug, with the test that detects it.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
-    /// An alias such as `M07`, or the name if the mutant has no alias. Prefer [`Mutant::name`].
-    pub number: &'static str,
+    /// The name that stands in `mutant!`, and that `KELSON_MUTANT` selects.
+    pub name: &'static str,
     /// What the product does wrong while the mutant is enabled.
     pub breaks: &'static str,
     /// The test that must fail.
@@ -28,9 +26,6 @@ pub enum Detector {
     NotPlanted(&'static str),
 }
 
-/// The name of [`Detector`] up to release 0.5.0.
-pub use self::Detector as Hunt;
-
 /// A selection of tests from one test binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Checker {
@@ -43,11 +38,6 @@ pub struct Checker {
 }
 
 impl Mutant {
-    /// Returns the name that stands in `mutant!`, and that `KELSON_MUTANT` selects.
-    pub fn name(&self) -> &'static str {
-        name_of(self.number)
-    }
-
     /// Whether the mutant occurs in the sources.
     pub fn is_planted(&self) -> bool {
         !matches!(self.hunt, Detector::NotPlanted(_))
@@ -115,7 +105,7 @@ const MEMBER_CHANGES: Checker = tests("jepsen", "member_changes");
 
 const fn by(name: &'static str, breaks: &'static str, checker: Checker, seconds: u64) -> Mutant {
     Mutant {
-        number: number_of(name),
+        name,
         breaks,
         hunt: Detector::By(checker, seconds),
     }
@@ -123,7 +113,7 @@ const fn by(name: &'static str, breaks: &'static str, checker: Checker, seconds:
 
 const fn not_planted(name: &'static str, breaks: &'static str, why: &'static str) -> Mutant {
     Mutant {
-        number: number_of(name),
+        name,
         breaks,
         hunt: Detector::NotPlanted(why),
     }
@@ -611,18 +601,9 @@ mod tests {
             count(&root.join(sources), &mut planted);
         }
         for mutant in MUTANTS {
-            let places = planted.remove(mutant.name()).unwrap_or_default();
-            assert_eq!(places > 0, mutant.is_planted(), "{}", mutant.name());
+            let places = planted.remove(mutant.name).unwrap_or_default();
+            assert_eq!(places > 0, mutant.is_planted(), "{}", mutant.name);
         }
         assert!(planted.is_empty(), "not in the list: {planted:?}");
-    }
-
-    #[test]
-    fn every_number_still_selects_its_mutant() {
-        for (number, mutant) in (1..=74).zip(MUTANTS) {
-            assert_eq!(mutant.number, format!("M{number:02}"));
-        }
-        assert_eq!(name_of("M10"), "fsync-retried");
-        assert_eq!(name_of(number_of("without-a-number")), "without-a-number");
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kelson_storage::limits::CacheBudget;
+use kelson_storage::limits::{CACHE_BYTES_DEFAULT, CacheBudget, REQUEST_BYTES_DEFAULT};
 use kelson_storage::revision::LogPosition;
 
 /// Maximum number of members, learners included, that membership changes can reach.
@@ -77,22 +77,8 @@ pub struct NodeConfig {
     /// Maximum size of a client's request, in bytes. Its command may be several times as large, because a
     /// command's encoding is wider than protobuf.
     pub max_request_bytes: usize,
-    /// Has no effect: every election starts with a pre-vote round.
-    pub pre_vote: bool,
     /// Time to apply one log entry above which a warning is logged.
     pub warning_apply_duration: Duration,
-    /// Skips every fsync, so that a power loss can lose acknowledged writes. For tests only.
-    pub unsafe_no_fsync: bool,
-}
-
-/// The name of [`NodeOptions`] up to release 0.5.0.
-pub use self::NodeOptions as MembershipOptions;
-
-/// The settings of a node that have defaults, such as how it enters its cluster and its priority as a leader.
-///
-/// A new field in [`NodeConfig`] would break the struct literals of its users, so new settings go here.
-#[derive(Clone, Debug)]
-pub struct NodeOptions {
     /// Whether this member was added to a running cluster. It then never bootstraps: it starts with an empty
     /// log and waits for the leader. It must be set at every start of that member.
     pub joined: bool,
@@ -128,10 +114,24 @@ pub struct NodeOptions {
     pub has_replica_flag: bool,
 }
 
-impl Default for NodeOptions {
-    /// Returns etcd's defaults, for a founding member.
+impl Default for NodeConfig {
+    /// Returns etcd's defaults, for a founding member that has no identity or address yet.
     fn default() -> Self {
         Self {
+            id: 0,
+            cluster_id: 0,
+            data_dir: PathBuf::new(),
+            wal_dir: None,
+            bootstrap: Vec::new(),
+            listen_peer: Vec::new(),
+            heartbeat: Duration::from_millis(100),
+            election_timeout: Duration::from_secs(1),
+            snapshot_count: 10_000,
+            snapshot_catchup_entries: 5_000,
+            max_wals: 5,
+            cache_bytes: CACHE_BYTES_DEFAULT,
+            max_request_bytes: REQUEST_BYTES_DEFAULT,
+            warning_apply_duration: Duration::from_millis(100),
             joined: false,
             force_new_cluster: false,
             strict_reconfig_check: true,

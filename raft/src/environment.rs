@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_storage::disk::Disk;
-use kelson_storage::disk::os::RealDisk;
 use kelson_storage::limits::WAL_SEGMENT_BYTES;
 use kelson_storage::revision::LogPosition;
 
-use crate::config::NodeConfig;
-use crate::network::transport::{TcpTransport, Transport};
+use crate::network::transport::Transport;
 use crate::runtime::executor::Executor;
 
 /// The external dependencies of a node. The clock is not among them: it is tokio's, which a simulation
@@ -59,16 +57,11 @@ pub trait Observer: Send + Sync + 'static {
 }
 
 impl Environment {
-    /// Returns the production environment: the operating system's files, TCP and threads.
-    pub fn real(config: &NodeConfig) -> Self {
-        let disk = if config.unsafe_no_fsync {
-            RealDisk::without_sync()
-        } else {
-            RealDisk::new()
-        };
+    /// Returns the production environment: `disk` and `transport`, with the operating system's threads.
+    pub fn real(disk: Arc<dyn Disk>, transport: Arc<dyn Transport>) -> Self {
         Self {
-            disk: Arc::new(disk),
-            transport: Arc::new(TcpTransport),
+            disk,
+            transport,
             executor: Executor::default(),
             observer: None,
             wal_segment_bytes: WAL_SEGMENT_BYTES,

@@ -118,7 +118,6 @@ mod peer_service;
 mod pending;
 mod progress;
 mod quarantine;
-mod released;
 mod replication;
 pub mod runtime;
 mod server_watch;
@@ -129,9 +128,3 @@ pub mod stopwatch;
 pub mod testing;
 mod type_config;
 mod vote_state;
-
-// The paths of release 0.1.0.
-#[doc(hidden)]
-pub use self::metrics as meters;
-#[doc(hidden)]
-pub use self::runtime::{executor, fault, sim_process as life};

@@ -35,7 +35,6 @@ pub fn read_message(kind: u8, body: &[u8]) {
 
 /// Describes the consensus messages among the whole frames in `bytes`. It leaves out heartbeats, and the
 /// responses to appends unless they are refusals.
-#[doc(hidden)]
 pub fn describe_frames(bytes: &[u8]) -> Vec<String> {
     let mut buffer = BytesMut::from(bytes);
     let frames = std::iter::from_fn(|| take_frame(&mut buffer).ok().flatten());

@@ -79,24 +79,3 @@ pub mod tables;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod wal;
-
-// Module paths of release 0.1.0, kept for source compatibility.
-#[doc(hidden)]
-pub use self::{
-    command::codec,
-    disk::{os as real_disk, read_only as read_only_disk},
-    instrument::{coverage as reached, failpoint as fail_point, mutant},
-    store::{compare as txn, event_ring, leases as lease},
-    sys::crc32c,
-};
-
-#[doc(hidden)]
-pub mod applied {
-    pub use crate::mvcc::range::RangeResult;
-    pub use crate::store::outcome::*;
-}
-
-#[doc(hidden)]
-pub mod background {
-    pub use crate::sys::throttle::{disable as hurry, enable as begin_turn, set_long_slice as give_way};
-}

@@ -66,9 +66,6 @@ impl Default for CacheBudget {
 /// batch occupies a core for less than the latency of a put.
 pub const COMPACTION_ROWS_PER_BATCH: usize = 500;
 
-#[doc(hidden)]
-pub const COMPACTION_ROWS_PER_BITE: usize = COMPACTION_ROWS_PER_BATCH;
-
 /// Steps for which a compaction waits for a long read that still needs the rows it would delete. The count
 /// restarts whenever a cursor of such a read advances. A read for which the compaction has stopped waiting is
 /// rejected as compacted.

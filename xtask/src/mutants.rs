@@ -42,7 +42,7 @@ struct Selection {
 /// When a mutant survives, when a checker fails without a mutant, or when the tests cannot be built.
 pub fn run(flags: &Flags) -> anyhow::Result<()> {
     let selection = Selection::of(flags)?;
-    let names: Vec<_> = selection.mutants.iter().map(|mutant| mutant.name()).collect();
+    let names: Vec<_> = selection.mutants.iter().map(|mutant| mutant.name).collect();
     println!("mutants {}", names.join(","));
     println!("again: cargo xtask mutants --only {}", names.join(","));
     let runner = Runner::new(builds::test_binaries(selection.scope)?)?;
@@ -52,15 +52,14 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
     for mutant in selection.mutants {
         let (checker, result, is_caught) = test_mutant(&runner, mutant, &red)?;
         if !is_caught {
-            survivors.push(mutant.name());
+            survivors.push(mutant.name);
         }
-        println!("{} {}: {result}", mutant.name(), mutant.breaks);
+        println!("{} {}: {result}", mutant.name, mutant.breaks);
         // The summary table omits the panic message, which the line above has printed.
         let result = result.split(" (").next().unwrap_or_default();
         rows.push(format!(
             "| {} | {} | {checker} | {result} |",
-            mutant.name(),
-            mutant.breaks
+            mutant.name, mutant.breaks
         ));
     }
     println!(
@@ -85,7 +84,7 @@ fn test_mutant(
             (name(&checker), why.to_owned(), false)
         }
         Detector::By(checker, seconds) => {
-            let outcome = runner.run(checker, Some(mutant.name()), seconds)?;
+            let outcome = runner.run(checker, Some(mutant.name), seconds)?;
             (name(&checker), outcome.to_string(), outcome.is_caught())
         }
     })
@@ -140,9 +139,7 @@ impl Selection {
 }
 
 fn named(name: &str) -> anyhow::Result<&'static Mutant> {
-    let found = MUTANTS
-        .iter()
-        .find(|mutant| mutant.name() == name || mutant.number == name);
+    let found = MUTANTS.iter().find(|mutant| mutant.name == name);
     found.with_context(|| format!("there is no mutant {name}"))
 }
 

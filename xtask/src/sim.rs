@@ -14,7 +14,7 @@ use kelson_jepsen::check::coverage::{self, Demand, Tally};
 use kelson_jepsen::history;
 use kelson_jepsen::sim::plan::{FaultKind, Plan, chance};
 use kelson_jepsen::sim::{self, Report};
-use kelson_storage::reached;
+use kelson_storage::instrument;
 use tokio::time::Instant;
 
 /// Marks on paths that the simulation has not: it damages no data, forces no new cluster, has no quota, and
@@ -213,7 +213,7 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
 /// The coverage that a campaign must reach.
 fn demand() -> Demand {
     let kinds = FaultKind::ALL.map(|kind| kind.to_string());
-    let marks: Vec<&str> = reached::MARKS
+    let marks: Vec<&str> = instrument::coverage::MARKS
         .iter()
         .map(|(mark, _)| *mark)
         .filter(|mark| !OUT_OF_REACH.contains(mark))
@@ -223,7 +223,7 @@ fn demand() -> Demand {
 
 /// What the marks say of all runs of this process, in builds that count.
 fn count_marks(tally: &mut Tally) {
-    let marks = reached::counts().map(|(mark, count)| (mark.to_owned(), count));
+    let marks = instrument::coverage::counts().map(|(mark, count)| (mark.to_owned(), count));
     tally.reached = marks.collect();
     tally.torn_tails = tally.reached.get("wal_torn_tail_cut").copied().unwrap_or(0);
 }

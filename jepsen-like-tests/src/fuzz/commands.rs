@@ -1,8 +1,8 @@
 //! The bytes of log entries.
 
 use bytes::Bytes;
-use kelson_storage::codec::{Compressor, decode_batch, encode_batch};
 use kelson_storage::command::Proposal;
+use kelson_storage::command::codec::{Compressor, decode_batch, encode_batch};
 
 /// Decodes, encodes what came out, and decodes again.
 pub(super) fn round_trip(bytes: &[u8]) {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kelson_storage::codec::encode_batch;
+use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::{Command, CommandId, Proposal, Put};
 use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
@@ -26,7 +26,7 @@ const KEYS: u64 = 12;
 struct Nobody;
 
 impl ApplySink for Nobody {
-    fn outcome(&mut self, _: CommandId, _: kelson_storage::applied::Outcome) {}
+    fn outcome(&mut self, _: CommandId, _: kelson_storage::store::outcome::Outcome) {}
     fn lease_granted(&mut self, _: i64, _: i64) {}
     fn lease_revoked(&mut self, _: i64) {}
 }
@@ -114,7 +114,7 @@ fn take(stream: &[u8], frame_bytes: usize) -> Result<Store, Fault> {
     for frame in frames(stream, frame_bytes) {
         reader.feed(frame)?;
     }
-    let meta = reader.finish()?;
+    let (meta, _) = reader.finish()?;
     snapshot::install(&disk, &temporary, &database)?;
     let store = Store::open(shared, options())?;
     assert_eq!(store.applied(), meta.applied, "the image is of another position");

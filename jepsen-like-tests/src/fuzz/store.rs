@@ -6,12 +6,12 @@ use std::sync::Arc;
 use kelson_member::rpc::convert;
 use kelson_member::rpc::errors::ClientError;
 use kelson_proto::etcdserverpb as pb;
-use kelson_storage::applied::{Applied, Outcome};
-use kelson_storage::codec::encode_batch;
+use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::{Command, CommandId, Proposal};
 use kelson_storage::disk::Disk;
 use kelson_storage::limits::CacheBudget;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::outcome::{Applied, Outcome};
 use kelson_storage::store::{ApplySink, ReadError, Store, StoreOptions};
 use kelson_storage::testing::FaultyDisk;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use kelson_storage::reached::MARKS;
+use kelson_storage::instrument::coverage::MARKS;
 use tokio::runtime::{Builder, Runtime};
 
 use super::episode::{self, Outcome};

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kelson_raft::life::{BlockingScheduler, Job};
+use kelson_raft::runtime::sim_process::{BlockingScheduler, Job};
 use kelson_storage::testing::Random;
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -12,11 +12,11 @@ use kelson_member::api::router::{Router, testing};
 use kelson_member::api::services::{Limits, ServiceContext};
 use kelson_member::lease::LeaseKeeper;
 use kelson_member::watch::{WatchHub, WatchOptions};
-use kelson_raft::config::NodeOptions;
+use kelson_raft::config::{BootstrapMember, NodeConfig};
 use kelson_raft::environment::Environment;
-use kelson_raft::executor::{Executor, Tasks};
-use kelson_raft::life::Life;
-use kelson_raft::node::{BootstrapMember, Node, NodeConfig};
+use kelson_raft::node::Node;
+use kelson_raft::runtime::executor::{Executor, Tasks};
+use kelson_raft::runtime::sim_process::SimProcess;
 use kelson_storage::auth::{Actor, ROOT};
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
@@ -120,7 +120,7 @@ struct Slot {
 
 /// A member's present life.
 struct Present {
-    life: Arc<Life>,
+    life: Arc<SimProcess>,
     disk: MemberDisk,
     /// Its services with root's permissions, once it has started.
     context: Option<Arc<ServiceContext>>,
@@ -367,7 +367,7 @@ impl Cluster {
         });
     }
 
-    fn life(&self, slot: &Slot) -> Arc<Life> {
+    fn life(&self, slot: &Slot) -> Arc<SimProcess> {
         let seed = chance(
             self.inner.plan.seed,
             &format!("life {} of {}", slot.lives, slot.id),
@@ -383,22 +383,22 @@ impl Cluster {
             let longest = if is_slow { Duration::from_secs(2) } else { usual };
             least + Duration::from_micros(random.lock().below(longest.as_micros() as u64 + 1))
         };
-        Life::with_scheduler(seed, disk_latency, scheduler)
+        SimProcess::with_scheduler(seed, disk_latency, scheduler)
     }
 
     /// Runs the member until it fails, and reports an unplanned failure as a violation. `store` receives its
     /// store reader.
     async fn live(&self, member: u64, environment: Environment, store: &OnceLock<StoreReader>) {
         let executor = environment.executor.clone();
-        let mut options = NodeOptions::default();
-        options.advertised_urls = self.config(member).listen_peer;
-        options.joined = member > self.inner.plan.members;
-        options.strict_reconfig_check = self.inner.is_strict.load(Ordering::Relaxed);
-        options.leader_priority = self.inner.plan.priority_of(member);
-        options.has_replica_flag = self.inner.plan.replica_ids().contains(&member);
-        options.max_learners += self.inner.plan.replicas;
-        options.archives = self.inner.archiving.get().is_some();
-        let fault = match Node::start_with(environment, self.config(member), options).await {
+        let mut config = self.config(member);
+        config.advertised_urls = config.listen_peer.clone();
+        config.joined = member > self.inner.plan.members;
+        config.strict_reconfig_check = self.inner.is_strict.load(Ordering::Relaxed);
+        config.leader_priority = self.inner.plan.priority_of(member);
+        config.has_replica_flag = self.inner.plan.replica_ids().contains(&member);
+        config.max_learners += self.inner.plan.replicas;
+        config.archives = self.inner.archiving.get().is_some();
+        let fault = match Node::start(environment, config).await {
             Ok(node) => {
                 store.get_or_init(|| node.reader().clone());
                 self.serve(member, node, &executor).await
@@ -450,7 +450,7 @@ impl Cluster {
         let options = WatchOptions::new(PROGRESS_INTERVAL, config.max_request_bytes);
         let (hub, watching) = WatchHub::start(node.clone(), options);
         let checkpoint_interval = self.inner.plan.lease_checkpoint_interval();
-        let (leases, expiring) = LeaseKeeper::start_with(node.clone(), Some(checkpoint_interval));
+        let (leases, expiring) = LeaseKeeper::start(node.clone(), Some(checkpoint_interval));
         let limits = Limits {
             max_request_bytes: config.max_request_bytes,
             max_txn_ops: 128,
@@ -760,11 +760,8 @@ impl Cluster {
             snapshot_count: plan.snapshot_count,
             snapshot_catchup_entries: plan.catchup_entries,
             max_wals: plan.max_wals,
-            cache_bytes: kelson_storage::limits::CACHE_BYTES_DEFAULT,
-            max_request_bytes: kelson_storage::limits::REQUEST_BYTES_DEFAULT,
-            pre_vote: plan.pre_vote,
-            unsafe_no_fsync: false,
             warning_apply_duration: Duration::from_secs(3600),
+            ..NodeConfig::default()
         }
     }
 }

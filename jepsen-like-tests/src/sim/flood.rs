@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kelson_member::api::router::testing::Link;
 use kelson_member::rpc::errors::ClientError;
 use kelson_proto::etcdserverpb as pb;
-use kelson_raft::executor::Executor;
+use kelson_raft::runtime::executor::Executor;
 use pb::kv_client::KvClient;
 use tokio::time::{Instant, sleep, timeout};
 

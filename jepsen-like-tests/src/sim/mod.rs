@@ -60,7 +60,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use std::time::Duration;
 
-use kelson_raft::executor::Executor;
+use kelson_raft::runtime::executor::Executor;
 use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::time::Instant;
 

@@ -247,8 +247,6 @@ pub struct Plan {
     pub late_start: Duration,
     /// Shortest election timeout; the heartbeat is a tenth.
     pub election_timeout: Duration,
-    /// The value of `--pre-vote`, which must have no effect.
-    pub pre_vote: bool,
     /// Entries between two purges of the log.
     pub snapshot_count: u64,
     /// Entries kept for slow followers.
@@ -410,7 +408,6 @@ impl Plan {
         if random.chance(1, 3) {
             plan.links.delay = REGION_LINK_DELAY;
         }
-        plan.pre_vote = true;
         (plan.snapshot_count, plan.catchup_entries) = (USUAL_LOG_ENTRIES, USUAL_LOG_ENTRIES);
         (plan.wal_segment_bytes, plan.max_wals) = (USUAL_SEGMENT_BYTES, 0);
         plan.value_bytes = plan.value_bytes.min(200);
@@ -459,7 +456,8 @@ impl Plan {
         // etcd's rule: an election timeout is ten round trips. A vote is saved before it counts, and without
         // a connection it takes three of them.
         let longest = |wanted: Duration| wanted.min(election_timeout / 40);
-        let pre_vote = random.chance(3, 4);
+        // Removing this draw would change the plan of every seed, and so of the seeds that tests name.
+        random.chance(3, 4);
         let is_memory_short = chance(seed, "response-memory").chance(1, 4);
         Self {
             seed,
@@ -485,7 +483,6 @@ impl Plan {
             read_delay: Duration::from_millis(if is_memory_short { 20 } else { 0 }),
             late_start: millis(&mut chance(seed, "late-start"), &[0, 0, 0, 0, 500, 5000]),
             election_timeout,
-            pre_vote,
             snapshot_count: number(&mut random, &[10, 50, 200, 5000]),
             catchup_entries: number(&mut random, &[1, 10, 100, 5000]),
             wal_segment_bytes: number(&mut random, &[4, 16, 64, 256]) * 1024,

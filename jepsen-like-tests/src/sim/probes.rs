@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
-use kelson_raft::executor::Tasks;
+use kelson_raft::runtime::executor::Tasks;
 use kelson_storage::auth::ROOT;
 use pb::lease_client::LeaseClient;
 use tokio::sync::{Notify, mpsc};

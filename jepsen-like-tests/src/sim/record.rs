@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kelson_storage::applied::EventBatch;
 use kelson_storage::error::Rejected;
 use kelson_storage::key_value;
+use kelson_storage::store::outcome::EventBatch;
 use kelson_storage::store::{ReadError, StoreReader};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -327,8 +327,8 @@ fn events_of(batch: &EventBatch) -> Vec<Event> {
         let kv = key_value::KeyValue::decode(&event.kv).expect("the store gives encoded pairs");
         Event {
             kind: match event.kind {
-                kelson_storage::applied::EventKind::Put => EventKind::Put,
-                kelson_storage::applied::EventKind::Delete => EventKind::Delete,
+                kelson_storage::store::outcome::EventKind::Put => EventKind::Put,
+                kelson_storage::store::outcome::EventKind::Delete => EventKind::Delete,
             },
             kv: KeyValue {
                 key: kv.key.into(),

@@ -53,7 +53,6 @@ impl Script {
             },
             disk_latency: Duration::from_millis(1),
             election_timeout: Duration::from_secs(1),
-            pre_vote: true,
             clock_rates: vec![100],
             snapshot_count: 10_000,
             read_delay: Duration::ZERO,

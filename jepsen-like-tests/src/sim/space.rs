@@ -177,7 +177,7 @@ fn start(setup: &Setup) -> Cluster {
     let mut plan = Plan::with_short_faults(setup.seed, RECOVERY);
     plan.faults.clear();
     (plan.replicas, plan.has_page_cache) = (setup.has_replica.into(), setup.has_page_cache);
-    (plan.members, plan.clock_rates, plan.pre_vote) = (3, vec![100; 3], true);
+    (plan.members, plan.clock_rates) = (3, vec![100; 3]);
     (plan.election_timeout, plan.read_delay) = (Duration::from_secs(1), Duration::ZERO);
     (plan.disk_latency, plan.disk_latency_min) = (Duration::from_millis(2), Duration::ZERO);
     (plan.links.delay, plan.links.jitter, plan.links.loss) = (Duration::ZERO, Duration::from_millis(1), 0);

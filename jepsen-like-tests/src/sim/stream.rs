@@ -254,10 +254,10 @@ struct Accepting {
 }
 
 impl Listener for Accepting {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Reader, Writer)>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<((Reader, Writer), Option<std::net::IpAddr>)>> {
         Box::pin(async move {
             match self.queue.recv().await {
-                Some(halves) => Ok(boxed(halves)),
+                Some(halves) => Ok((boxed(halves), None)),
                 // The member's machine is gone; its tasks are about to follow.
                 None => std::future::pending().await,
             }

@@ -21,7 +21,6 @@ const FIRST_SEED: u64 = 400_000;
 fn plan(seed: u64, fault: FaultKind) -> Plan {
     Plan {
         faults: BTreeSet::from([fault]),
-        pre_vote: true,
         clients: 3,
         client_pause: Duration::from_millis(200),
         watchers: 0,

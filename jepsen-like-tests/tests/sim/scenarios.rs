@@ -27,7 +27,6 @@ fn run(fault: FaultKind, every: Duration, adjust: fn(Plan) -> Plan) -> Vec<Repor
             faults: BTreeSet::from([fault]),
             fault_every: every,
             client_pause: Duration::from_millis(200),
-            pre_vote: seed % 2 == 0,
             watchers: 0,
             ..calm(delayed(1, 2))
         };
@@ -138,10 +137,7 @@ fn long_links_serve_reads_and_writes_under_one_leader() {
 #[test]
 fn silent_connections_are_replaced_before_a_call_times_out() {
     let reports = run(FaultKind::SilentConnections, Duration::from_secs(10), |plan| {
-        Plan {
-            pre_vote: true,
-            ..plan
-        }
+        Plan { ..plan }
     });
     for report in &reports {
         // The end of the load cancels one call of each of the three clients.

@@ -26,19 +26,6 @@ pub async fn ask(transport: &dyn Transport, url: &str) -> io::Result<peer::Adopt
     connection.reader.require().await?.expect(Kind::AdoptionReply)
 }
 
-/// Responds to [`ask`] with `reply` until the future is dropped. Every other connection, such as one from an
-/// etcd peer, is closed, and none lasts longer than `timeout`.
-pub async fn respond(mut listener: Box<dyn Listener>, reply: &peer::AdoptionReply, timeout: Duration) {
-    let standby = Standby {
-        cluster_id: reply.cluster_id,
-        member_id: reply.member_id,
-        kinds: (Kind::Adoption, Kind::AdoptionReply),
-        reply,
-        timeout,
-    };
-    standby.respond(listener.as_mut()).await;
-}
-
 /// How far a member is with the comparison of the cluster's data. It extends [`peer::AdoptionReply`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Comparison {
@@ -100,8 +87,10 @@ pub async fn compare(
     connection.reader.require().await?.extended(Kind::AdoptionReply)
 }
 
-/// Like [`respond`], and serves [`compare`] through `comparison`, which receives its `entries_after`.
-pub async fn respond_comparing<F: Future<Output = Comparison>>(
+/// Responds to [`ask`] with `reply`, and serves [`compare`] through `comparison`, which receives its
+/// `entries_after`, until the future is dropped. Every other connection, such as one from an etcd peer, is
+/// closed, and none lasts longer than `timeout`.
+pub async fn respond<F: Future<Output = Comparison>>(
     mut listener: Box<dyn Listener>,
     reply: &peer::AdoptionReply,
     timeout: Duration,

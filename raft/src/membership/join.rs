@@ -26,14 +26,6 @@ const CONNECTIONS_MAX: usize = 256;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Asks the member at `url` for its cluster's id, feature level and members.
-///
-/// # Errors
-/// The member cannot be reached, or its release does not support joining.
-pub async fn describe(transport: &dyn Transport, url: &str) -> io::Result<peer::ClusterReply> {
-    Ok(describe_member(transport, url).await?.cluster)
-}
-
 /// Optional fields of a `ClusterReply`, encoded behind it in the same frame. Release 0.2.0 ignores them.
 #[derive(prost::Message)]
 pub(crate) struct ClusterReplyExtension {
@@ -65,8 +57,8 @@ pub struct Description {
 /// As [`describe`], with what the member reports about itself.
 ///
 /// # Errors
-/// As for [`describe`].
-pub async fn describe_member(transport: &dyn Transport, url: &str) -> io::Result<Description> {
+/// The member cannot be reached.
+pub async fn describe(transport: &dyn Transport, url: &str) -> io::Result<Description> {
     let mut connection = connect(transport, url).await?;
     connection.writer.put(Kind::Cluster, &peer::ClusterRequest {});
     connection.writer.flush().await?;
@@ -230,7 +222,7 @@ impl<M: prost::Message> Standby<'_, M> {
                 biased;
                 Some(_) = connections.next() => {}
                 accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                    Ok((reader, writer)) => connections.push(tokio::time::timeout(self.timeout, self.serve(reader, writer, &extension))),
+                    Ok(((reader, writer), _)) => connections.push(tokio::time::timeout(self.timeout, self.serve(reader, writer, &extension))),
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 },
             }

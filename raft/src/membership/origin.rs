@@ -14,7 +14,7 @@ use super::leader::MemberChanges;
 use super::rules::{Role, Roster};
 use super::wire::{request_message, response_of};
 use super::{MemberChange, Request, Response};
-use crate::config::NodeOptions;
+use crate::config::NodeConfig;
 use crate::election::leadership::Leadership;
 use crate::error::ChangeError;
 use crate::network::connection::Connection;
@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct ChangeOrigin {
     /// This member's side as the leader, whose view of the node this shares.
     pub(crate) local: Arc<MemberChanges>,
-    pub(crate) options: NodeOptions,
+    pub(crate) config: NodeConfig,
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// The applied membership.
     pub(crate) membership: watch::Receiver<Arc<StoredMembership>>,
@@ -86,7 +86,7 @@ impl ChangeOrigin {
         if matches!(change, MemberChange::Remove { id } if store.is_removed(*id)) {
             return Err(ChangeError::NotFound);
         }
-        if !self.options.strict_reconfig_check {
+        if !self.config.strict_reconfig_check {
             return Ok(());
         }
         let contacts = context.directory.contacts().borrow().clone();
@@ -130,8 +130,8 @@ impl ChangeOrigin {
         let _turn = self.one_at_a_time.lock().await;
         let mut request = Request {
             change,
-            strict: self.options.strict_reconfig_check,
-            max_learners: self.options.max_learners,
+            strict: self.config.strict_reconfig_check,
+            max_learners: self.config.max_learners,
             is_repeat: false,
         };
         let mut leadership = self.leadership.clone();

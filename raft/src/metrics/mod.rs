@@ -15,10 +15,6 @@ pub use apply::ApplyMetrics;
 pub(crate) use apply::Tally;
 pub use compaction::CompactionMetrics;
 
-// The names of release 0.1.0.
-#[doc(hidden)]
-pub use self::{ApplyMetrics as ApplyMeters, Metrics as Meters, PeerMetrics as PeerMeters};
-
 /// A monotonic counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);

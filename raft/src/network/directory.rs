@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::bulletin::BulletinSlot;
 use super::peer_status::PeerStatuses;
 use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
-use crate::config::NodeOptions;
+use crate::config::NodeConfig;
 use crate::type_config::{MembershipNow, StoredMembership, voters_of};
 
 /// Maximum number of URLs that are kept of those that a peer advertises.
@@ -54,11 +54,11 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// Creates the directory of member `id`. `store` supplies the ids of removed members.
-    pub(crate) fn new(id: u64, options: &NodeOptions, effective: MembershipNow, store: StoreReader) -> Self {
+    pub(crate) fn new(config: &NodeConfig, effective: MembershipNow, store: StoreReader) -> Self {
         Self {
-            id,
-            advertised_urls: options.advertised_urls.clone(),
-            names_by_url: options.names_by_url.clone(),
+            id: config.id,
+            advertised_urls: config.advertised_urls.clone(),
+            names_by_url: config.names_by_url.clone(),
             advertised: Mutex::default(),
             effective,
             heard: watch::Sender::new(None),

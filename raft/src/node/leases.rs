@@ -18,8 +18,8 @@ use super::Node;
 use crate::type_config::{Batch, position};
 
 impl Node {
-    /// As [`Node::confirm_leadership`], and also returns an index that covers everything that was committed
-    /// before the call. It does not wait for apply.
+    /// If this node is the leader and a quorum confirms that after the call, returns the term and an index
+    /// that covers everything that was committed before the call. It does not wait for apply.
     pub async fn confirm_commit(&self) -> Option<(u64, u64)> {
         let before = *self.inner.leadership.borrow();
         if before.leader != self.id() {

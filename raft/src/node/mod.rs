@@ -45,10 +45,11 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use crate::config::NodeOptions;
+use crate::config::NodeConfig;
 use crate::election::leadership::{Leadership, LeadershipHistory};
 use crate::environment::Environment;
 use crate::error::{ChangeError, LeaderCallError};
+use crate::error::{ProposeError, ReadIndexError, TransferError};
 use crate::forward::Forwarder;
 use crate::health::{Election, ElectionReason, Health, MemberHealth};
 use crate::leader::read_index::LeaderReads;
@@ -72,12 +73,6 @@ pub use crate::leader::service::LeaderService;
 pub use crate::network::bulletin::Bulletin;
 pub use crate::network::peer_status::PeerStatus;
 pub use crate::state_machine::LeaseChange;
-
-// The paths of release 0.1.0.
-#[doc(hidden)]
-pub use crate::config::{BootstrapMember, NodeConfig};
-#[doc(hidden)]
-pub use crate::error::{LeaderCallError as AskLeaderError, ProposeError, ReadIndexError, TransferError};
 
 /// This node's view of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,23 +152,8 @@ impl Node {
     /// # Errors
     /// A peer address cannot be bound, or the data directory is unreadable, corrupt, incomplete or another
     /// member's.
-    pub async fn start(config: NodeConfig) -> Result<Self, Fault> {
-        let environment = Environment::real(&config);
-        Self::start_in(environment, config).await
-    }
-
-    /// Starts a node like [`Node::start`], in the given environment.
-    pub async fn start_in(environment: Environment, config: NodeConfig) -> Result<Self, Fault> {
-        Self::start_with(environment, config, NodeOptions::default()).await
-    }
-
-    /// Starts a node like [`Node::start_in`], which may also join a running cluster or force a new one.
-    pub async fn start_with(
-        environment: Environment,
-        config: NodeConfig,
-        options: NodeOptions,
-    ) -> Result<Self, Fault> {
-        let inner = start::boxed(environment, config, options).await?;
+    pub async fn start(environment: Environment, config: NodeConfig) -> Result<Self, Fault> {
+        let inner = start::boxed(environment, config).await?;
         Ok(Self {
             inner: Arc::new(inner),
         })
@@ -433,18 +413,6 @@ impl Node {
             .lock()
             .take()
             .unwrap_or_else(|| mpsc::unbounded_channel().1)
-    }
-
-    /// Returns the term if this node is the leader and a quorum confirms that after the call, and `None`
-    /// otherwise.
-    pub async fn confirm_leadership(&self) -> Option<u64> {
-        let before = *self.inner.leadership.borrow();
-        if before.leader != self.id() {
-            return None;
-        }
-        self.inner.leader_reads.confirm().await?;
-        let after = *self.inner.leadership.borrow();
-        (after == before).then_some(before.term)
     }
 
     /// Registers the handler of calls to the leader, from this member and from others.

@@ -10,7 +10,7 @@ use crate::type_config::voters_of;
 impl Node {
     /// Whether this member runs with `--replica`. It may be a voter, because it was promoted or forced.
     pub fn has_replica_flag(&self) -> bool {
-        self.inner.changes.options.has_replica_flag
+        self.inner.changes.config.has_replica_flag
     }
 
     /// Whether this member runs with `--replica` and does not vote.

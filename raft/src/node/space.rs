@@ -104,11 +104,6 @@ impl Node {
         self.inner.space.decision.borrow().cluster.disks_are_full
     }
 
-    /// The name of [`Node::disks_are_full`] in release 0.6.0.
-    pub fn refuses_large_puts(&self) -> bool {
-        self.disks_are_full()
-    }
-
     /// Returns how close this member's database is to filling its volume: 0 if there is enough space, 1 if it
     /// is short, 2 if less than twice the reserve is left, and 3 if puts no longer fit.
     pub fn space_pressure(&self) -> u8 {

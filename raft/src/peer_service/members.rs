@@ -48,7 +48,7 @@ impl PeerService {
                 &reply,
                 &ClusterReplyExtension {
                     applied_term,
-                    resumed_with: self.changes.options.resumed_with.clone(),
+                    resumed_with: self.changes.config.resumed_with.clone(),
                     joining_voters: joining.into_iter().collect(),
                 },
             );
@@ -58,17 +58,17 @@ impl PeerService {
                 member_id: self.context.id,
                 log_end: self
                     .changes
-                    .options
+                    .config
                     .adopted
                     .map(|end| log_id_message(&log_id(end))),
                 ..peer::AdoptionReply::default()
             };
-            let log_ends = self.changes.options.adopted_log_ends.iter();
+            let log_ends = self.changes.config.adopted_log_ends.iter();
             let comparison = crate::import::exchange::Comparison {
                 log_ends: log_ends
                     .map(|(id, end)| (*id, log_id_message(&log_id(*end))))
                     .collect(),
-                state: self.changes.options.adopted_state,
+                state: self.changes.config.adopted_state,
                 ..Default::default()
             };
             writer.put_extended(Kind::AdoptionReply, &reply, &comparison);
@@ -92,7 +92,7 @@ impl PeerService {
     }
 
     async fn add_applicant(&self, change: MemberChange) -> Result<Vec<MemberRecord>, ChangeError> {
-        if !self.changes.options.allows_self_add {
+        if !self.changes.config.allows_self_add {
             // The one error that travels with its text.
             let why = format!("member {:x} runs without --self-add", self.context.id);
             return Err(ChangeError::FeatureLevel(why));

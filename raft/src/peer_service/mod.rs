@@ -87,7 +87,7 @@ impl PeerService {
     /// Accepts connections and spawns a task for each, until the node stops.
     pub(crate) async fn listen(self: Arc<Self>, mut listener: Box<dyn Listener>, tasks: Tasks) {
         loop {
-            match listener.accept_with_source().await {
+            match listener.accept().await {
                 Ok(((reader, writer), source)) => {
                     let service = self.clone();
                     tasks.spawn(async move {

@@ -170,7 +170,7 @@ impl PeerService {
         }
         tracing::info!("received-bytes" = received_bytes, took = ?began.elapsed(), "received database snapshot");
         let finishing = Instant::now();
-        let (_, collected) = self.executor.blocking(move || image.finish_with_index()).await?;
+        let (_, collected) = self.executor.blocking(move || image.finish()).await?;
         self.context.metrics.database_fsync.observe(finishing.elapsed());
         self.context.metrics.database_save.observe(began.elapsed());
         let building = move || Ok(collected.map(IndexCollector::finish));

@@ -18,10 +18,6 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 
-// The name of release 0.1.0.
-#[doc(hidden)]
-pub use self::SimProcess as Life;
-
 thread_local! {
     /// Whose future is being polled on this thread.
     static CURRENT: RefCell<Option<Arc<SimProcess>>> = const { RefCell::new(None) };

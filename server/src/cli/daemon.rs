@@ -9,7 +9,7 @@ use kelson_member::base::descriptors;
 use kelson_member::base::runtime::Runtime;
 use kelson_member::config::diagnostics::Note;
 use kelson_member::config::flags::usage;
-use kelson_member::config::{self, Ending, LogSettings, Settings, inline_comments};
+use kelson_member::config::{self, Config, Ending, LogSettings, inline_comments};
 use kelson_member::data::owner::follow_member;
 use kelson_member::logging::{self, FATAL};
 use kelson_member::server;
@@ -19,8 +19,8 @@ pub(super) fn run(arguments: &[String], environment: &[(String, String)], progra
     if arguments.first().is_some_and(|first| first == "-V") {
         return end(Ending::Version);
     }
-    match Settings::load(arguments, environment, config::default_route_address) {
-        Ok((settings, notes)) => serve(settings, &notes, environment),
+    match Config::load(arguments, environment, config::default_route_address) {
+        Ok((config, notes)) => serve(config, &notes, environment),
         Err(Ending::Help) => printed(&usage::with_commands(&program.list_of_commands())),
         Err(Ending::Invalid(message)) => {
             log_to_stderr();
@@ -31,11 +31,10 @@ pub(super) fn run(arguments: &[String], environment: &[(String, String)], progra
     }
 }
 
-fn serve(settings: Settings, notes: &[Note], environment: &[(String, String)]) -> ExitCode {
-    let config = &settings.config;
+fn serve(config: Config, notes: &[Note], environment: &[(String, String)]) -> ExitCode {
     // Before the log files are created.
     follow_member(&config.data_dir);
-    if let Err(cause) = logging::start_with_rotation(&config.log, config.log_rotation.as_ref()) {
+    if let Err(cause) = logging::start(&config.log, config.log_rotation.as_ref()) {
         log_to_stderr();
         inline_comments::warn(environment);
         return refuse(&cause);
@@ -45,14 +44,14 @@ fn serve(settings: Settings, notes: &[Note], environment: &[(String, String)]) -
         note.log();
     }
     inline_comments::warn(environment);
-    tracing::info!(args = ?settings.arguments, "Running: ");
+    tracing::info!(args = ?config.arguments, "Running: ");
     #[cfg(debug_assertions)]
     if let Err(cause) = server::fail_points::start() {
         return end(Ending::Invalid(cause));
     }
     descriptors::start(config.extra_descriptors());
     match Runtime::new() {
-        Ok(runtime) => runtime.block_on(server::run_with(settings)),
+        Ok(runtime) => runtime.block_on(server::run(config)),
         Err(error) => {
             tracing::error!(target: FATAL, error, "cannot start the runtime");
             ExitCode::FAILURE
@@ -98,7 +97,7 @@ fn refuse(message: &str) -> ExitCode {
 }
 
 fn log_to_stderr() {
-    if let Err(cause) = logging::start(&LogSettings::default()) {
+    if let Err(cause) = logging::start(&LogSettings::default(), None) {
         say(&format!("{cause}\n"));
     }
 }

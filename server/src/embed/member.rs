@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Error;
-use kelson_member::config::Settings;
+use kelson_member::config::Config;
 use kelson_member::server::{self, Exit, Host};
 
 /// How long a stopping member waits for its node's threads, and then for its blocking calls.
@@ -19,7 +19,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A member that can be started and stopped repeatedly. Dropping it stops it.
 pub(super) struct Member {
-    settings: Settings,
+    config: Config,
     /// The Raft node, while it runs.
     node: Arc<Mutex<Option<Node>>>,
     thread: Option<(CancellationToken, JoinHandle<Exit>)>,
@@ -27,9 +27,9 @@ pub(super) struct Member {
 
 impl Member {
     /// Returns a member that is not running yet.
-    pub(super) fn new(settings: Settings) -> Self {
+    pub(super) fn new(config: Config) -> Self {
         Self {
-            settings,
+            config,
             node: Arc::default(),
             thread: None,
         }
@@ -40,12 +40,12 @@ impl Member {
     pub(super) fn start(&mut self, ready: mpsc::SyncSender<Result<(), String>>) -> Result<(), Error> {
         self.stop()?;
         let stop = CancellationToken::new();
-        let (settings, node, stopped) = (self.settings.clone(), self.node.clone(), stop.clone());
+        let (config, node, stopped) = (self.config.clone(), self.node.clone(), stop.clone());
         let thread = std::thread::Builder::new()
-            .name(self.settings.config.name.clone())
+            .name(self.config.name.clone())
             .spawn(move || {
-                let name = settings.config.name.clone();
-                let exit = run(settings, &node, ready.clone(), &stopped);
+                let name = config.name.clone();
+                let exit = run(config, &node, ready.clone(), &stopped);
                 let exit = exit.map_err(|cause| format!("{name}: {cause}"));
                 if !stopped.is_cancelled() {
                     let removed = || format!("{name} has been removed from the cluster");
@@ -64,7 +64,7 @@ impl Member {
             return Ok(());
         };
         stop.cancel();
-        let panicked = |_| Err(format!("{} panicked", self.settings.config.name));
+        let panicked = |_| Err(format!("{} panicked", self.config.name));
         thread.join().unwrap_or_else(panicked).map_err(Error::Member)
     }
 
@@ -107,7 +107,7 @@ impl Drop for Member {
 impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Member")
-            .field("name", &self.settings.config.name)
+            .field("name", &self.config.name)
             .field("is_running", &self.is_running())
             .finish_non_exhaustive()
     }
@@ -117,7 +117,7 @@ impl fmt::Debug for Member {
 ///
 /// Connections are closed, not drained: their clients often run on the thread that waits for this one.
 fn run(
-    settings: Settings,
+    config: Config,
     node: &Arc<Mutex<Option<Node>>>,
     ready: mpsc::SyncSender<Result<(), String>>,
     stop: &CancellationToken,
@@ -129,7 +129,7 @@ fn run(
         ready,
     };
     let exit = runtime.block_on(async {
-        let serving = Box::pin(server::run_in(host, settings));
+        let serving = Box::pin(server::run_in(host, config));
         let exit = stop.run_until_cancelled(serving).await.unwrap_or(Ok(()));
         // A daemon leaves the threads of a failed node to the end of its process, but this process goes on.
         let node = node.lock().take();

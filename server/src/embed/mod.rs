@@ -31,7 +31,7 @@ use tempfile::TempDir;
 
 use self::member::Member;
 use self::port::Port;
-use kelson_member::config::{self, Ending, Settings};
+use kelson_member::config::{self, Config, Ending};
 
 /// The largest cluster. Each member takes three threads and two ports.
 pub const MEMBERS_MAX: usize = 9;
@@ -211,13 +211,7 @@ impl Builder {
         }
     }
 
-    fn config(
-        &self,
-        index: usize,
-        directory: &Path,
-        client: &Port,
-        peers: &[Port],
-    ) -> Result<Settings, Error> {
+    fn config(&self, index: usize, directory: &Path, client: &Port, peers: &[Port]) -> Result<Config, Error> {
         let initial_cluster: Vec<_> = peers
             .iter()
             .enumerate()
@@ -244,18 +238,17 @@ impl Builder {
         }
         arguments.extend(self.flags_for_replicas(index));
         arguments.extend_from_slice(&self.flags);
-        let (mut settings, notes) =
-            Settings::load(&arguments, &[], || None).map_err(|ending| match ending {
-                Ending::Syntax(cause) | Ending::Invalid(cause) => Error::Invalid(cause),
-                _ => Error::Invalid("--help and --version do not start a member".into()),
-            })?;
+        let (mut config, notes) = Config::load(&arguments, &[], || None).map_err(|ending| match ending {
+            Ending::Syntax(cause) | Ending::Invalid(cause) => Error::Invalid(cause),
+            _ => Error::Invalid("--help and --version do not start a member".into()),
+        })?;
         for note in &notes {
             note.log();
         }
-        settings.later.is_throwaway = true;
+        config.is_throwaway = true;
         // The flag has only the last component, because the rest need not be UTF-8.
-        settings.config.data_dir = directory.join(&settings.config.data_dir);
-        Ok(settings)
+        config.data_dir = directory.join(&config.data_dir);
+        Ok(config)
     }
 }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_launcher::{command, eventually};
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::limits::{CacheBudget, WAL_SEGMENT_BYTES};
-use kelson_storage::real_disk::RealDisk;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{Store, StoreOptions};
 use kelson_storage::wal::{Wal, WalOptions};

@@ -8,7 +8,7 @@ use kelson_launcher::client::put;
 use kelson_launcher::http::request;
 use kelson_launcher::watching::on_range;
 use kelson_launcher::{PATIENCE, eventually};
-use kelson_storage::fail_point::POINTS;
+use kelson_storage::instrument::failpoint::POINTS;
 
 use crate::cluster::left_behind::{SHORT_LOG, write_past};
 use crate::cluster::load::{Load, Route, fresh_writers};

@@ -86,10 +86,9 @@ fn the_systemd_units_name_and_data_directory_yield_to_a_configuration_file() {
         let environment: Vec<_> = variables
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
-        let config = kelson_member::config::Settings::load(arguments, &environment, || None)
+        let config = kelson_member::config::Config::load(arguments, &environment, || None)
             .unwrap()
-            .0
-            .config;
+            .0;
         format!("{} {}", config.name, config.data_dir.display())
     };
     assert_eq!(settings(&[]), "%m /var/lib/kelson");

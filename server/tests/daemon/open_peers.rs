@@ -67,13 +67,12 @@ impl Open {
         let (transport, url) = (transport.expect("usable files"), format!("https://{address}"));
         let mut listener = transport.listen(&address).await.expect("a free port");
         let ends = async { tokio::try_join!(transport.connect(&url), listener.accept()) };
-        let ends = tokio::time::timeout(Duration::from_secs(20), ends)
+        let (dialed, (accepted, _)) = tokio::time::timeout(Duration::from_secs(20), ends)
             .await
             .ok()?
-            .ok()?
-            .into();
+            .ok()?;
         Some(Self {
-            ends,
+            ends: [dialed, accepted],
             root,
             issuer,
             scratch,

@@ -137,7 +137,7 @@ async fn a_peer_snapshot_restores_the_whole_state() {
     }
     // With every row in the snapshot, WAL replay has nothing to make up for.
     assert_eq!(
-        reader.finish().unwrap().revision,
+        reader.finish().unwrap().0.revision,
         report::revision_in(fixtures::STOPPED_REPORT)
     );
     snapshot::install(&*disk, &received, &database).unwrap();

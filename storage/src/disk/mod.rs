@@ -21,7 +21,7 @@ mod space;
 
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,10 +80,6 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     /// unless the write before ended in that page.
     fn write_past_cache(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(data, offset)
-    }
-    /// Nothing calls this method. It exists because implementations for release 0.9.0 may define it.
-    fn allows_background_writes(&self) -> bool {
-        false
     }
     /// Length in bytes.
     fn length(&self) -> io::Result<u64>;
@@ -144,6 +140,3 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     /// closes.
     fn try_lock(&self) -> io::Result<()>;
 }
-
-/// Where a file stands, for messages: the path a [`Disk`] was asked for.
-pub type DiskPath = PathBuf;

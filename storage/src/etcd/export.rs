@@ -210,7 +210,6 @@ impl MeasuredExport {
     }
 
     /// As [`MeasuredExport::write`], but writes only the database, and does not flush `output`.
-    #[doc(hidden)]
     pub fn write_without_digest(self, output: &mut dyn Write) -> Result<(), ExportError> {
         let writer = Writer::new(output, self.layout)?;
         let rows = self.export.txn.rows(Revision::default())?;

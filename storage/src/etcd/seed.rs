@@ -60,7 +60,6 @@ impl Seed {
     }
 
     /// As [`Seed::write_database`], but writes only the database, and does not flush `output`.
-    #[doc(hidden)]
     pub fn write_without_digest(&self, source: &Database, output: &mut dyn Write) -> Result<(), ExportError> {
         let layout = self.copy(source, Writer::measure())?;
         self.copy(source, Writer::new(output, layout)?).map(drop)

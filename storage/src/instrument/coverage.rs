@@ -296,7 +296,6 @@ macro_rules! cover {
 }
 
 /// Alias of [`cover!`](crate::cover!).
-#[doc(hidden)]
 #[macro_export]
 macro_rules! reached {
     ($name:literal) => {

@@ -7,5 +7,3 @@
 pub mod coverage;
 pub mod failpoint;
 pub mod mutant;
-#[doc(hidden)]
-pub mod mutant_numbers;

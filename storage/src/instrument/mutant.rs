@@ -34,8 +34,6 @@ pub use switch::is_on;
 mod switch {
     use std::sync::OnceLock;
 
-    use crate::instrument::mutant_numbers::{name_of, number_of};
-
     /// The variable that selects the mutant of this process.
     const MUTANT: &str = "KELSON_MUTANT";
     /// The variable that names a file to create when the mutated code runs. A test that fails without
@@ -44,12 +42,8 @@ mod switch {
 
     /// Whether `KELSON_MUTANT` selects `mutant`. Each may be a name or a number. The variable is read once.
     pub fn is_on(mutant: &str) -> bool {
-        static SELECTED: OnceLock<Option<[String; 2]>> = OnceLock::new();
-        let selected = SELECTED.get_or_init(|| {
-            let value = std::env::var(MUTANT).ok()?;
-            Some([name_of(&value), number_of(&value)].map(str::to_owned))
-        });
-        let is_on = matches!(selected, Some([name, number]) if name == mutant || number == mutant);
+        static SELECTED: OnceLock<Option<String>> = OnceLock::new();
+        let is_on = SELECTED.get_or_init(|| std::env::var(MUTANT).ok()).as_deref() == Some(mutant);
         if is_on {
             report_reached();
         }

@@ -105,7 +105,7 @@ impl ImageReader {
         }
     }
 
-    /// Collects the key index from the arriving rows, for [`ImageReader::finish_with_index`]. It must be
+    /// Collects the key index from the arriving rows, for [`ImageReader::finish`]. It must be
     /// called before the first frame. The index takes memory in proportion to the keys, so only a member
     /// without an index of its own should ask for it.
     pub fn collect_index(&mut self) {
@@ -134,16 +134,11 @@ impl ImageReader {
     }
 
     /// Ends the image: checks that it is whole, makes the file durable and closes it. Returns the state it
-    /// holds. [`super::install()`] puts it in place.
+    /// holds, and what [`ImageReader::collect_index`] has collected. [`super::install()`] puts it in place.
     ///
     /// # Errors
     /// [`Fault::Damaged`] if the end is missing, and whatever writing fails with. The file is removed then.
-    pub fn finish(self) -> Result<Meta, Fault> {
-        Ok(self.finish_with_index()?.0)
-    }
-
-    /// As [`ImageReader::finish`], and also returns what [`ImageReader::collect_index`] has collected.
-    pub fn finish_with_index(mut self) -> Result<(Meta, Option<IndexCollector>), Fault> {
+    pub fn finish(mut self) -> Result<(Meta, Option<IndexCollector>), Fault> {
         if !self.ended || !self.pending.is_empty() {
             return Err(self.refused("the end record is missing"));
         }

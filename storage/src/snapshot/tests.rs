@@ -84,7 +84,7 @@ fn load(path: &Path, frames: &[Bytes]) -> Result<Meta, Fault> {
     }
     let meta = reader.finish()?;
     install(&*disk(), &temporary, path)?;
-    Ok(meta)
+    Ok(meta.0)
 }
 
 fn contents(tables: &Tables) -> (Meta, Vec<LeaseRow>, Vec<(Revision, Row)>) {

@@ -94,11 +94,6 @@ impl Leases {
         self.by_id.get(&id).map(|lease| lease.ttl)
     }
 
-    /// Attached keys, in no order; none if there is no such lease.
-    pub fn keys_unordered(&self, id: i64) -> Option<Vec<Bytes>> {
-        self.keys(id)
-    }
-
     /// Iterates over the keys of a lease, in order. A lease that does not exist has none.
     pub(super) fn attached(&self, id: i64) -> impl Iterator<Item = &[u8]> {
         self.by_id

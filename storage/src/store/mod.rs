@@ -74,6 +74,7 @@ use crate::disk::Disk;
 use crate::error::{Fault, Rejected};
 use crate::feature_level::FeatureLevel;
 use crate::limits::CacheBudget;
+use crate::member::MemberRecord;
 use crate::mutant;
 use crate::revision::LogPosition;
 use crate::tables::Tables;
@@ -88,14 +89,10 @@ pub use pins::WaitingCompaction;
 pub use query::{RangeCursor, RangeQuery};
 pub use reader::{ReadView, StoreReader};
 pub use recovery::Opening;
-#[doc(hidden)]
 pub use recovery::Progress as OpeningProgress;
 pub use response::{DeferredResponse, ResponseReads};
 pub use row_scan::{IndexCollector, ReceivedIndex};
 pub(crate) use state::Extras;
-
-#[doc(hidden)]
-pub use crate::{member::MemberRecord, tables::DatabaseSize};
 
 use apply::Effect;
 use apply::guard::Applying;
@@ -203,9 +200,6 @@ pub struct HistoryBatch {
     pub next: u64,
 }
 
-#[doc(hidden)]
-pub use HistoryBatch as HistoryBite;
-
 /// The write handle of the state machine: it applies committed log entries.
 pub struct Store {
     shared: Arc<Shared>,
@@ -262,7 +256,6 @@ impl Store {
     }
 
     /// As [`Store::open`], and regularly reports its progress to `observe`.
-    #[doc(hidden)]
     pub fn open_observed(
         disk: Arc<dyn Disk>,
         options: StoreOptions,

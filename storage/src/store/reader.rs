@@ -1,6 +1,5 @@
 //! The read handles: [`StoreReader`] for the current state, and [`ReadView`] for the keys as of one revision.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -92,21 +91,13 @@ impl StoreReader {
         self.shared.state.lock().compact_finished >= Some(revision)
     }
 
-    /// Makes the current compaction stop waiting for long reads. A read that needs its rows then fails as
-    /// compacted.
-    pub fn stop_waiting_for_reads(&self) {
-        if let Some(revision) = self.compacted() {
-            self.shared.pins.expire_below(revision);
-        }
-    }
-
     /// Returns the compaction that is waiting for long reads, if there is one.
     pub fn waiting_compaction(&self) -> Option<WaitingCompaction> {
         *self.shared.pins.waiting.lock()
     }
 
-    /// Makes `compaction` stop waiting for long reads. Unlike [`Self::stop_waiting_for_reads`], it does not
-    /// affect the reads that only a later compaction would wait for.
+    /// Makes `compaction` stop waiting for long reads. A read that needs its rows then fails as compacted.
+    /// This does not affect the reads that only a later compaction would wait for.
     pub fn expire_reads_before(&self, compaction: WaitingCompaction) {
         self.shared.pins.expire_below(compaction.revision);
     }
@@ -538,18 +529,6 @@ impl ReadView {
     /// missing.
     pub fn large_children(&self, prefix: &[u8], bytes_min: u64, steps_max: u64) -> Vec<Usage> {
         self.root.large_children(prefix, bytes_min, steps_max)
-    }
-
-    /// Calls `visit` with the size in bytes of each live record in `range`, in key order, until it breaks.
-    pub fn for_each_size(&self, range: &Range, mut visit: impl FnMut(u32) -> ControlFlow<()>) {
-        let span = Span::of(&range.key, &range.range_end);
-        span.for_each(&self.root, |_, meta| {
-            if meta.live {
-                visit(meta.bytes)
-            } else {
-                ControlFlow::Continue(())
-            }
-        });
     }
 
     /// Reads a range at the view's revision, or at an older one that the request names.

@@ -50,7 +50,6 @@ pub struct Opening {
 const ITEMS_PER_REPORT: u64 = if cfg!(test) { 2 } else { 256 };
 
 /// How far [`Store::open_observed`](super::Store::open_observed) has come.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// What the store is doing, as a phrase for the log.

@@ -5,7 +5,6 @@
 pub mod budget;
 pub mod crc32c;
 pub(crate) mod discard;
-#[doc(hidden)]
 pub mod parallel;
 pub mod pass_thread;
 pub(crate) mod prefetch;

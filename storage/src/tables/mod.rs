@@ -299,12 +299,6 @@ impl Tables {
         Ok(old.engine)
     }
 
-    /// Whether there is a database at `path`; `false` also if the lookup fails. Prefer
-    /// [`Tables::try_exists`].
-    pub fn exists(disk: &dyn Disk, path: &Path) -> bool {
-        disk.exists(path)
-    }
-
     /// Whether there is a database at `path`.
     ///
     /// # Errors

@@ -100,12 +100,6 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// Whether there is a log in `directory`; `false` also if it cannot be listed. Prefer
-    /// [`Wal::try_exists`].
-    pub fn exists(disk: &dyn Disk, directory: &Path) -> bool {
-        Self::try_exists(disk, directory).unwrap_or(false)
-    }
-
     /// Whether there is a log in `directory`.
     ///
     /// # Errors

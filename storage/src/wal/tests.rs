@@ -299,9 +299,9 @@ fn a_truncation_reaching_into_an_older_segment_survives_that_segments_end() {
 fn another_owner_a_missing_log_and_a_log_in_use_are_refused() {
     let scratch = tempfile::tempdir().unwrap();
     assert!(matches!(open(scratch.path(), false), Err(Fault::Unusable { .. })));
-    assert!(!Wal::exists(&RealDisk::new(), &options(scratch.path()).directory));
+    assert!(!Wal::try_exists(&RealDisk::new(), &options(scratch.path()).directory).unwrap());
     let (wal, _) = open(scratch.path(), true).unwrap();
-    assert!(Wal::exists(&RealDisk::new(), &options(scratch.path()).directory));
+    assert!(Wal::try_exists(&RealDisk::new(), &options(scratch.path()).directory).unwrap());
     let in_use = open(scratch.path(), true).err().unwrap();
     assert!(in_use.to_string().contains("another process"), "{in_use}");
     drop(wal);

@@ -19,12 +19,11 @@ use kelson_storage::command::*;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Rejected;
 use kelson_storage::limits::CacheBudget;
+use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::event_ring::RingRead;
 use kelson_storage::store::outcome::{EventBatch, Outcome};
-use kelson_storage::store::{
-    ApplySink, Checkpointer, MemberRecord, ReadError, ReadView, Store, StoreOptions, StoreReader,
-};
+use kelson_storage::store::{ApplySink, Checkpointer, ReadError, ReadView, Store, StoreOptions, StoreReader};
 use kelson_storage::sys::budget;
 use kelson_storage::tables::{LeaseRow, Tables, WriteBatch};
 use proptest::collection::vec;

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kelson_member::config::Settings;
+use kelson_member::config::Config;
 use tempfile::TempDir;
 
 use super::binary::{Binary, CRATE_NOTICES};
@@ -109,7 +109,7 @@ fn configuration(scratch: &Path) -> String {
 }
 
 /// Returns the settings that a member gets from the installed unit, its variables and its configuration file.
-fn effective_settings(scratch: &Path) -> Settings {
+fn effective_settings(scratch: &Path) -> Config {
     let variables = shell(
         scratch,
         "sed -n s/^Environment=//p root/lib/systemd/system/kelson.service
@@ -117,7 +117,7 @@ fn effective_settings(scratch: &Path) -> Settings {
     );
     let pairs = variables.lines().filter_map(|line| line.split_once('='));
     let environment = Vec::from_iter(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    Settings::load(&[], &environment, || None).unwrap().0
+    Config::load(&[], &environment, || None).unwrap().0
 }
 
 #[test]

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use kelson_member::archive::testing;
 use kelson_raft::environment::Observer;
-use kelson_raft::executor::{Executor, Tasks};
 use kelson_raft::node::Node;
+use kelson_raft::runtime::executor::{Executor, Tasks};
 use kelson_storage::error::Fault;
 use kelson_storage::store::StoreReader;
 use kelson_storage::testing::Random;

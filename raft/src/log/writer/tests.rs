@@ -2,7 +2,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::{Command, CommandId, Proposal, Put};
-use kelson_storage::reached;
+use kelson_storage::instrument::coverage;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage;
 use openraft::type_config::TypeConfigExt;
@@ -39,7 +39,7 @@ fn large(log_id: LogId, bytes: usize) -> Entry {
 }
 
 fn times(mark: &str) -> u64 {
-    reached::counts()
+    coverage::counts()
         .find(|(name, _)| *name == mark)
         .map_or(0, |(_, count)| count)
 }

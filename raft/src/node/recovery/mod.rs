@@ -37,7 +37,7 @@ pub(super) use self::opened::Opened;
 use self::progress::ProgressLog;
 pub(super) use self::replay::Replay;
 use crate::codec::{decode_membership, payload_bytes};
-use crate::config::{NodeConfig, NodeOptions};
+use crate::config::NodeConfig;
 use crate::environment::Environment;
 use crate::error::replacement_steps;
 use crate::log::open_without_old_files;
@@ -50,21 +50,20 @@ use crate::type_config::{Entry, Membership, PeerNode, log_id};
 pub(super) async fn recover(
     environment: &Environment,
     config: &NodeConfig,
-    options: &NodeOptions,
     listeners: &mut [Box<dyn Listener>],
 ) -> Result<Opened, Blocked> {
     let executor = &environment.executor;
-    let owned = || (environment.clone(), config.clone(), options.clone());
+    let owned = || (environment.clone(), config.clone());
     let opening = {
-        let (environment, config, options) = owned();
+        let (environment, config) = owned();
         executor.blocking(move || {
-            let mut opened = open(environment.clone(), &config, options.joined)?;
-            if opened.is_new && !options.joined {
+            let mut opened = open(environment.clone(), &config, config.joined)?;
+            if opened.is_new && !config.joined {
                 bootstrap(&mut opened, &config)?;
-            } else if options.force_new_cluster {
+            } else if config.force_new_cluster {
                 let survivor = Survivor::of(&opened, &config)?;
                 return Ok((opened, Some(survivor)));
-            } else if options.has_replica_flag {
+            } else if config.has_replica_flag {
                 replica::refuse_only_voter(&opened, &config)?;
             }
             Ok((opened, None))
@@ -72,23 +71,21 @@ pub(super) async fn recover(
     };
     let (mut opened, survivor) = opening.await?;
     let objection = match &survivor {
-        Some(survivor) => {
-            survey::objection_to(survivor, config, options, &*environment.transport, listeners).await
-        }
+        Some(survivor) => survey::objection_to(survivor, config, &*environment.transport, listeners).await,
         None => None,
     };
-    let (environment, config, options) = owned();
+    let (environment, config) = owned();
     let finishing = executor.blocking(move || {
         let mark = forced_mark(environment.disk.clone(), &config.data_dir);
         if let Some(survivor) = &survivor {
             survivor.check(&mark, objection, config.id)?;
-            survivor.check_urls(config.id, &options.advertised_urls);
+            survivor.check_urls(config.id, &config.advertised_urls);
         }
-        copy::begin_restore(&mut opened, &environment, &config, options.adopted.is_some())?;
+        copy::begin_restore(&mut opened, &environment, &config, config.adopted.is_some())?;
         if let Some(survivor) = survivor {
             force_new_cluster(&mut opened, &config, survivor)?;
         }
-        if options.force_new_cluster {
+        if config.force_new_cluster {
             mark.replace(b"")?;
         } else {
             mark.remove()?;

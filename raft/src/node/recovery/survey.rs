@@ -8,8 +8,8 @@ use kelson_proto::peer::ClusterReply;
 use kelson_storage::revision::LogPosition;
 
 use super::force::Survivor;
-use crate::config::{NodeConfig, NodeOptions};
-use crate::membership::join::{Description, Standby, describe_member};
+use crate::config::NodeConfig;
+use crate::membership::join::{Description, Standby, describe};
 use crate::network::frame::Kind;
 use crate::network::transport::{Listener, Transport};
 
@@ -30,7 +30,6 @@ struct Response {
 pub(super) async fn objection_to(
     survivor: &Survivor,
     config: &NodeConfig,
-    options: &NodeOptions,
     transport: &dyn Transport,
     listeners: &mut [Box<dyn Listener>],
 ) -> Option<String> {
@@ -44,7 +43,7 @@ pub(super) async fn objection_to(
             cluster,
             applied_term: term,
             ..
-        } = tokio::time::timeout(timeout, describe_member(transport, &url))
+        } = tokio::time::timeout(timeout, describe(transport, &url))
             .await
             .ok()?
             .ok()?;
@@ -78,7 +77,7 @@ pub(super) async fn objection_to(
     };
     let responses = tokio::select! {
         biased;
-        responses = join_all(peers(survivor, config.id, options).into_iter().map(ask)) => responses,
+        responses = join_all(peers(survivor, config).into_iter().map(ask)) => responses,
         never = responding => never,
     };
     let responses: Vec<Response> = responses.into_iter().flatten().collect();
@@ -86,12 +85,12 @@ pub(super) async fn objection_to(
 }
 
 /// Returns the URLs to ask, with their members' ids. `--initial-cluster` can be newer than this member's log.
-fn peers(survivor: &Survivor, id: u64, options: &NodeOptions) -> BTreeMap<String, Option<u64>> {
-    let listed = options.names_by_url.keys().map(|url| (url.clone(), None));
+fn peers(survivor: &Survivor, config: &NodeConfig) -> BTreeMap<String, Option<u64>> {
+    let listed = config.names_by_url.keys().map(|url| (url.clone(), None));
     let members = survivor.membership.nodes();
     let known = members.flat_map(|(id, node)| node.urls.iter().map(|url| (url.clone(), Some(*id))));
     let mut peers: BTreeMap<_, _> = listed.chain(known).collect();
-    peers.retain(|url, member| *member != Some(id) && !options.advertised_urls.contains(url));
+    peers.retain(|url, member| *member != Some(config.id) && !config.advertised_urls.contains(url));
     peers
 }
 

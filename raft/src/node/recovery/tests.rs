@@ -1,28 +1,36 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
-use kelson_storage::limits::CACHE_BYTES_DEFAULT;
+use futures::future::BoxFuture;
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::wal::WalEntry;
 
 use super::*;
+use crate::network::transport::{Halves, Listener, Transport};
+
+struct NoNetwork;
+
+impl Transport for NoNetwork {
+    fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, std::io::Result<Halves>> {
+        unreachable!("opening the files dials no peer")
+    }
+
+    fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Listener>>> {
+        unreachable!("opening the files binds no port")
+    }
+}
+
+fn environment() -> Environment {
+    Environment::real(Arc::new(RealDisk::without_sync()), Arc::new(NoNetwork))
+}
 
 fn config(data_dir: &Path) -> NodeConfig {
     NodeConfig {
         id: 1,
         cluster_id: 7,
         data_dir: data_dir.to_owned(),
-        wal_dir: None,
-        bootstrap: Vec::new(),
-        listen_peer: Vec::new(),
-        heartbeat: Duration::from_millis(100),
-        election_timeout: Duration::from_secs(1),
-        snapshot_count: 10_000,
-        snapshot_catchup_entries: 5_000,
-        max_wals: 5,
-        cache_bytes: CACHE_BYTES_DEFAULT,
-        max_request_bytes: 1_572_864,
-        pre_vote: true,
-        warning_apply_duration: Duration::from_secs(1),
-        unsafe_no_fsync: true,
+        ..NodeConfig::default()
     }
 }
 
@@ -33,7 +41,7 @@ fn at(index: u64) -> LogPosition {
 /// What a member leaves whose log has the entries below `log_end` and whose database has applied all up to
 /// `applied`, written when the log was on disk up to `log_held`.
 fn leave(config: &NodeConfig, log_end: u64, log_held: u64, applied: u64) {
-    let mut opened = open(Environment::real(config), config, false).unwrap();
+    let mut opened = open(environment(), config, false).unwrap();
     for index in 0..log_end {
         let payload = Bytes::from_static(b"entry");
         let position = at(index);
@@ -56,12 +64,12 @@ fn a_database_ahead_of_a_log_that_has_lost_nothing_is_followed() {
     let scratch = tempfile::tempdir().unwrap();
     let config = config(scratch.path());
     leave(&config, 4, 3, 5);
-    let opened = open(Environment::real(&config), &config, false).unwrap();
+    let opened = open(environment(), &config, false).unwrap();
     assert_eq!(opened.recovered.last, Some(at(5)));
     assert_eq!(opened.recovered.purged, Some(at(5)));
     assert!(!opened.is_new);
     drop(opened);
-    let again = open(Environment::real(&config), &config, false).unwrap();
+    let again = open(environment(), &config, false).unwrap();
     assert_eq!(again.recovered.last, Some(at(5)), "the log has followed durably");
 }
 
@@ -70,7 +78,7 @@ fn a_log_that_has_lost_what_it_held_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
     let config = config(scratch.path());
     leave(&config, 3, 4, 5);
-    let refusal = open(Environment::real(&config), &config, false).err().unwrap();
+    let refusal = open(environment(), &config, false).err().unwrap();
     assert!(
         refusal.to_string().contains("its newest segments are missing"),
         "{refusal}"
@@ -83,7 +91,7 @@ fn a_log_that_has_lost_what_it_held_is_refused() {
 fn forced(entries: &[&[u64]]) -> Result<Vec<(u64, Vec<u64>)>, Fault> {
     let scratch = tempfile::tempdir().unwrap();
     let config = config(scratch.path());
-    let reopen = || open(Environment::real(&config), &config, true).unwrap();
+    let reopen = || open(environment(), &config, true).unwrap();
     let mut opened = reopen();
     for (index, voters) in (0..).zip(entries) {
         let nodes: BTreeMap<_, _> = voters.iter().map(|id| (*id, PeerNode::default())).collect();

@@ -83,7 +83,7 @@ pub(super) async fn start_consensus(
     // The network needs the read rounds, and openraft needs the network before it can report a membership.
     let server_metrics = Arc::<OnceLock<ServerMetrics>>::default();
     let membership = membership_of(server_metrics.clone());
-    let directory = Directory::new(config.id, &base.options, membership.clone(), state.reader.clone());
+    let directory = Directory::new(config, membership.clone(), state.reader.clone());
     let context = peer_context(base, log, amnesia, quarantine, directory, membership.clone());
     let leader_reads = Arc::new(LeaderReads::new(
         config.id,
@@ -172,7 +172,7 @@ pub(super) fn start_election(base: &Base, consensus: &ConsensusLayer) -> Electio
         vote_state: consensus.vote_state.clone(),
         context: context.clone(),
         election_timeout: config.election_timeout,
-        adopted: base.options.adopted,
+        adopted: base.config.adopted,
         seed: base.environment.executor.random(),
     };
     let gossip = Gossip {
@@ -217,8 +217,8 @@ fn peer_context(
     let disk = log.log.disk().clone();
     let mut health = Health::new(config.id, config.election_timeout, disk, membership, admission);
     health.heartbeat_interval = Some(config.heartbeat);
-    health.has_replica_flag = base.options.has_replica_flag;
-    health.set_priority(base.options.leader_priority);
+    health.has_replica_flag = base.config.has_replica_flag;
+    health.set_priority(base.config.leader_priority);
     Arc::new(PeerContext {
         offloads: base.environment.executor.offloads_payloads(),
         cluster_id: config.cluster_id,

@@ -31,7 +31,7 @@ use super::recovery::{Opened, Replay, recover, unusable};
 use super::relay::derive;
 use super::{Inner, Threads};
 use crate::amnesia::restore::NO_CANDIDATE;
-use crate::config::{NodeConfig, NodeOptions};
+use crate::config::NodeConfig;
 use crate::environment::Environment;
 use crate::metrics::Metrics;
 use crate::network::transport::{Listener, Transport};
@@ -42,7 +42,6 @@ use crate::runtime::fault::FaultSignal;
 struct Base {
     environment: Environment,
     config: NodeConfig,
-    options: NodeOptions,
     fault: FaultSignal,
     metrics: Arc<Metrics>,
     tasks: Tasks,
@@ -53,18 +52,17 @@ struct Base {
 pub(super) fn boxed(
     environment: Environment,
     config: NodeConfig,
-    options: NodeOptions,
 ) -> BoxFuture<'static, Result<Inner, Fault>> {
     let executor = environment.executor.clone();
-    Box::pin(async move { executor.within(start(environment, config, options)).await })
+    Box::pin(async move { executor.within(start(environment, config)).await })
 }
 
 /// Recovers the data directory and starts every layer of a node.
-async fn start(environment: Environment, config: NodeConfig, options: NodeOptions) -> Result<Inner, Fault> {
+async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fault> {
     // Ports first: a port in use must not leave half a data directory behind.
     let mut listeners = listen(&config, environment.transport.as_ref()).await?;
     let quarantine = open_quarantine(&environment, &config).await?;
-    let opened = recover(&environment, &config, &options, &mut listeners).await;
+    let opened = recover(&environment, &config, &mut listeners).await;
     let opened = opened.map_err(|blocked| fault_of(blocked, &config))?;
     let is_restored = opened
         .vote(&config)?
@@ -76,7 +74,7 @@ async fn start(environment: Environment, config: NodeConfig, options: NodeOption
         term_before_restore,
         ..
     } = opened;
-    if options.archives {
+    if config.archives {
         store.enable_feed();
     }
     let base = Base {
@@ -85,7 +83,6 @@ async fn start(environment: Environment, config: NodeConfig, options: NodeOption
         metrics: Arc::default(),
         environment,
         config,
-        options,
     };
 
     // The records of a restored member begin with one more incarnation, for the vote that its copy had.

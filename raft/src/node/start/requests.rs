@@ -130,7 +130,7 @@ pub(super) fn start_membership(
     tasks.spawn(local.clone().promote_joining_voters(consensus.server.clone()));
     tasks.spawn(level.run());
     tasks.spawn(roster.run(state.membership.clone()));
-    if base.options.joined && !context.amnesia.has_run(config.id) {
+    if base.config.joined && !context.amnesia.has_run(config.id) {
         let catch_up = CatchUp {
             context: context.clone(),
             store: state.reader.clone(),
@@ -140,7 +140,7 @@ pub(super) fn start_membership(
     }
     Arc::new(ChangeOrigin {
         local,
-        options: base.options.clone(),
+        config: base.config.clone(),
         leadership: election.leadership.clone(),
         membership: state.membership.clone(),
         one_at_a_time: tokio::sync::Mutex::default(),

@@ -112,8 +112,8 @@ pub(super) async fn open_amnesia_guard(
         incarnation,
         progress: Box::new(move || log.progress()),
         store: Box::new(reader),
-        joined: base.options.joined,
-        is_forced: base.options.force_new_cluster,
+        joined: base.config.joined,
+        is_forced: base.config.force_new_cluster,
         executor: environment.executor.clone(),
         fault: base.fault.clone(),
     };

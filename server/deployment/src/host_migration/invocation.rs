@@ -12,7 +12,7 @@ use super::paths::{self, ENVIRONMENT_FILE};
 use super::process::Process;
 use crate::setup::env_file::{self, Variables, quote};
 use crate::setup::settings::{self, split_off_flag};
-use kelson_member::config::Settings;
+use kelson_member::config::Config;
 use kelson_member::config::flags::merge::Values;
 use kelson_member::config::flags::{file, quantity};
 use kelson_member::config::urls::Url;
@@ -191,8 +191,9 @@ impl ServerInvocation {
         let values = Values::read(&self.flags, &self.variables).map_err(invalid)?;
         let mut variables = values.as_variables();
         let meaning = |flags: &[String], variables: &[(String, String)]| {
-            let (settings, _) = Settings::load(flags, variables, || None).map_err(invalid)?;
-            anyhow::Ok(format!("{:?} {:?}", settings.config, settings.later))
+            let (mut config, _) = Config::load(flags, variables, || None).map_err(invalid)?;
+            config.arguments.clear();
+            anyhow::Ok(format!("{config:?}"))
         };
         // An item of a list in a configuration file can have a comma, and would become two.
         if meaning(&self.flags, &self.variables)?

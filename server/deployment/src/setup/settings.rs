@@ -13,7 +13,7 @@ use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, Variables};
 use kelson_member::config::diagnostics::Note;
 use kelson_member::config::flags::merge::Values;
-use kelson_member::config::{Ending, Settings};
+use kelson_member::config::{Config, Ending};
 
 /// Where a machine keeps the files of its member's directory.
 pub(crate) const CONFIG_DIRECTORY: &str = "/etc/kelson";
@@ -78,10 +78,10 @@ struct ParserInput {
 
 impl Sources<'_> {
     /// Loads the settings as the member will. A configuration file counts only if its contents are known.
-    pub(crate) fn load(&self) -> anyhow::Result<(Settings, Vec<Note>)> {
+    pub(crate) fn load(&self) -> anyhow::Result<(Config, Vec<Note>)> {
         let parser_input = self.parser_input()?;
         let no_default_host = || None;
-        Settings::load(
+        Config::load(
             &parser_input.arguments,
             &parser_input.environment,
             no_default_host,
@@ -276,6 +276,6 @@ mod tests {
             .map(|name| flattened[name].as_str());
         assert_eq!(values, ["db-1", "/srv/data", "warn", "north"]);
         assert!(!flattened.contains_key(CONFIG_FILE));
-        assert_eq!(sources.load().unwrap().0.config.name, "db-1");
+        assert_eq!(sources.load().unwrap().0.name, "db-1");
     }
 }

@@ -23,10 +23,6 @@ pub struct Bootstrap {
 
 type UrlsByName = BTreeMap<String, Vec<Url>>;
 
-/// The name of [`Bootstrap`] in release 0.1.0.
-#[doc(hidden)]
-pub type Founding = Bootstrap;
-
 /// Why the flags describe no cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapError {

@@ -95,16 +95,12 @@ pub const GATES: &[Gate] = &[
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeatureGates {
     values: Vec<bool>,
-    /// `--reclaim-space`: a feature of Kelson's own, which has a flag instead of an entry in [`GATES`]. A
-    /// `Config` must carry it for `Config::reclaims_space`. New settings go into `Settings`.
-    pub(super) reclaim_space: bool,
 }
 
 impl Default for FeatureGates {
     fn default() -> Self {
         Self {
             values: GATES.iter().map(|gate| gate.default).collect(),
-            reclaim_space: true,
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Configuration: turns etcd's flags, environment variables and YAML file into validated [`Settings`].
+//! Configuration: turns etcd's flags, environment variables and YAML file into a validated [`Config`].
 //!
-//! [`Settings::load`] is the entry point. [`flags`] parses and merges the three sources, and `validate.rs`
+//! [`Config::load`] is the entry point. [`flags`] parses and merges the three sources, and `validate.rs`
 //! checks the settings against each other. [`tls`] and [`tls_policy`] hold the TLS settings; [`bootstrap`]
 //! and [`ids`] derive the initial membership. Warnings wait in [`diagnostics`] until logging has started.
 //!
@@ -20,7 +20,7 @@ pub mod inline_comments;
 mod log;
 pub(crate) mod prefix_rules;
 pub(crate) mod self_add;
-mod settings;
+mod storage;
 #[cfg(test)]
 mod tests;
 pub mod tls;
@@ -33,26 +33,25 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kelson_raft::config::LeaderPriority;
 use kelson_storage::disk::os::RealDisk;
 
+use self::archive::ArchiveSettings;
 use self::auth::AuthSettings;
 use self::diagnostics::Note;
+use self::discovery::Discovery;
 use self::feature_gates::FeatureGates;
+use self::flags::merge::Values;
 use self::http::HttpSettings;
 pub use self::log::LogRotation;
-pub use self::settings::Settings;
+use self::self_add::SelfAdd;
+use self::storage::{QuotaSettings, StorageSettings};
 use self::tls::Security;
+use self::traces::TraceSettings;
 use self::urls::Url;
 use crate::base::socket::Address;
 
-// Paths of release 0.1.0.
-#[doc(hidden)]
-pub use self::flags::{file, go_value, merge as values, parse as grammar, usage};
-#[doc(hidden)]
-pub use self::{bootstrap as founding, diagnostics as note, ids as identity, tls as security};
-
-/// The validated settings that release 0.2.0 has. It cannot gain fields; [`Settings`] holds it and all
-/// others.
+/// The validated settings of one member.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// `--name`.
@@ -109,18 +108,69 @@ pub struct Config {
     pub log_rotation: Option<LogRotation>,
     /// `--feature-gates`.
     pub feature_gates: FeatureGates,
+    /// `--reclaim-space`: whether free pages of the database are returned to the file system.
+    pub(crate) reclaim_space: bool,
+    /// `--lease-checkpoint-interval`: the time without a renewal after which a lease gets a checkpoint.
+    /// `None` if that feature gate is off.
+    pub(crate) lease_checkpoint_interval: Option<Duration>,
+    /// `--shadow-dir`: the copy from which an adoption starts.
+    pub shadow_dir: Option<PathBuf>,
+    pub storage: StorageSettings,
+    pub(crate) archive: ArchiveSettings,
+    pub(crate) quotas: QuotaSettings,
+    /// `--leader-priority` or `--witness`.
+    pub(crate) leader_priority: LeaderPriority,
+    /// `--replica`.
+    pub has_replica_flag: bool,
+    /// `--fairness`.
+    pub(crate) fairness: bool,
+    /// `--client-failover`.
+    pub(crate) client_failover: bool,
+    /// `--client-failover-all-watches`, unless `--client-failover` is false.
+    pub(crate) fails_over_all_watches: bool,
+    pub(crate) discovery: Option<Discovery>,
+    pub self_add: Option<SelfAdd>,
+    /// `--restored`.
+    pub(crate) restored: Option<String>,
+    pub(crate) traces: Option<TraceSettings>,
+    /// `--auth-root-password-file`.
+    pub(crate) root_password_file: Option<PathBuf>,
+    /// Whether the member belongs to an embedded cluster, such as that of `kelson dev`, which deletes its
+    /// data. No flag sets it.
+    pub is_throwaway: bool,
+    /// The command line without the program's name and without credentials.
+    pub arguments: Vec<String>,
 }
 
 impl Config {
+    /// Reads a command line without the program's name, an environment, and the file that they name. Returns
+    /// the settings, and notes to log once logging has started.
+    ///
+    /// `default_host` is called at most once, for the address to advertise in place of an unspecified one.
+    ///
+    /// # Errors
+    /// The reason why no server is to be started, which includes `--help` and `--version`.
+    pub fn load(
+        arguments: &[String],
+        environment: &[(String, String)],
+        default_host: impl FnOnce() -> Option<IpAddr>,
+    ) -> Result<(Self, Vec<Note>), Ending> {
+        if let Some(command @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
+            return Err(Ending::Invalid(format!(
+                "the command {command} is not served by this server"
+            )));
+        }
+        let mut values = Values::read(arguments, environment)?;
+        let mut notes = values.take_notes();
+        let mut config = validate::config(&values, &mut notes, default_host).map_err(Ending::Invalid)?;
+        config.arguments = flags::redacted(arguments);
+        Ok((config, notes))
+    }
+
     /// Returns the descriptors that the settings add to the reserve for the member's own files.
     pub fn extra_descriptors(&self) -> u64 {
         self.max_wals
             .saturating_add((self.worker_threads * crate::base::workers::DESCRIPTORS_EACH) as u64)
-    }
-
-    /// `--reclaim-space`: whether free pages of the database are returned to the file system.
-    pub fn reclaims_space(&self) -> bool {
-        self.feature_gates.reclaim_space
     }
 
     /// The disk that `--unsafe-no-fsync` and `--reclaim-space` select.
@@ -130,7 +180,7 @@ impl Config {
         } else {
             RealDisk::new()
         };
-        disk.with_hole_punching(self.reclaims_space())
+        disk.with_hole_punching(self.reclaim_space)
     }
 }
 
@@ -293,15 +343,6 @@ pub enum LogOutput {
     File(PathBuf),
 }
 
-/// A configuration, and what reading it had to say.
-#[derive(Debug)]
-pub struct Loaded {
-    /// The settings.
-    pub config: Config,
-    /// To be logged once there is a log.
-    pub notes: Vec<Note>,
-}
-
 /// Why no server is to be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
@@ -318,18 +359,6 @@ pub enum Ending {
     },
     /// A setting is refused; exit 1.
     Invalid(String),
-}
-
-/// Like [`Settings::load`], for callers that want only a [`Config`]. It refuses the flags that a `Config`
-/// cannot hold.
-pub fn load(
-    arguments: &[String],
-    environment: &[(String, String)],
-    default_host: impl FnOnce() -> Option<IpAddr>,
-) -> Result<Loaded, Ending> {
-    let (settings, notes) = Settings::load(arguments, environment, default_host)?;
-    let config = settings.into_config()?;
-    Ok(Loaded { config, notes })
 }
 
 /// The address of the interface that the default route leaves by. Asks the kernel's routing table; sends

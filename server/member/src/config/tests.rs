@@ -13,13 +13,13 @@ fn pairs(environment: &[(&str, &str)]) -> Vec<(String, String)> {
         .collect()
 }
 
-fn read(line: &str, environment: &[(&str, &str)]) -> Result<Loaded, Ending> {
-    load(&words(line), &pairs(environment), || {
+fn read(line: &str, environment: &[(&str, &str)]) -> Result<(Config, Vec<Note>), Ending> {
+    Config::load(&words(line), &pairs(environment), || {
         Some(IpAddr::from([10, 0, 0, 7]))
     })
 }
 
-fn loaded(line: &str) -> Loaded {
+fn loaded(line: &str) -> (Config, Vec<Note>) {
     read(line, &[]).expect(line)
 }
 
@@ -32,15 +32,15 @@ fn refused(line: &str) -> String {
 
 #[test]
 fn the_response_budget_has_a_default_and_a_minimum() {
-    assert_eq!(loaded("").config.response_memory_bytes, 1 << 30);
+    assert_eq!(loaded("").0.response_memory_bytes, 1 << 30);
     let smallest = loaded("--response-memory-bytes=16777216");
-    assert_eq!(smallest.config.response_memory_bytes, 16 << 20);
+    assert_eq!(smallest.0.response_memory_bytes, 16 << 20);
     assert!(refused("--response-memory-bytes=16777215").contains("must be at least 16777216"));
 }
 
 #[test]
 fn the_number_of_workers_is_automatic_or_bounded() {
-    let workers = |flag| loaded(flag).config.worker_threads;
+    let workers = |flag| loaded(flag).0.worker_threads;
     assert_eq!(workers(""), crate::base::workers::default_count());
     assert_eq!(
         ["--worker-threads=0", "--worker-threads=256"].map(workers),
@@ -53,7 +53,7 @@ fn the_number_of_workers_is_automatic_or_bounded() {
 
 #[test]
 fn defaults_are_etcds() {
-    let Loaded { config, notes } = loaded("");
+    let (config, notes) = loaded("");
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
     assert_eq!(config.wal_dir, None);
@@ -81,14 +81,14 @@ fn defaults_are_etcds() {
 
 #[test]
 fn a_name_alone_names_the_initial_cluster() {
-    let config = loaded("--name x --initial-advertise-peer-urls http://10.0.0.1:2380").config;
+    let config = loaded("--name x --initial-advertise-peer-urls http://10.0.0.1:2380").0;
     assert_eq!(config.cluster.initial_cluster, "x=http://10.0.0.1:2380");
     assert_eq!(config.data_dir, PathBuf::from("x.etcd"));
 }
 
 #[test]
 fn spellings_and_aliases_of_older_releases_are_understood() {
-    let Loaded { config, notes } = loaded(
+    let (config, notes) = loaded(
         "--name m0 --experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval=5s \
          -snapshot-count 0x10 --quota-backend-bytes=-1 --pre-vote=F --grpc-keepalive-interval 0",
     );
@@ -107,7 +107,7 @@ fn spellings_and_aliases_of_older_releases_are_understood() {
 
 #[test]
 fn the_last_of_a_repeated_flag_counts() {
-    assert_eq!(loaded("--name a --name b").config.name, "b");
+    assert_eq!(loaded("--name a --name b").0.name, "b");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn kubeadms_flags_without_tls_are_accepted() {
          --data-dir=/var/lib/etcd --snapshot-count=10000 --listen-metrics-urls=http://127.0.0.1:2381 \
          --initial-cluster=n1=http://10.0.0.1:2380",
     )
-    .config;
+    .0;
     assert_eq!(urls::join(&config.listen.metrics), "http://127.0.0.1:2381");
     assert_eq!(config.listen.client.len(), 2);
 }
@@ -281,7 +281,7 @@ fn with_self_heal_a_member_that_is_not_listed_only_joins() {
         loaded(&format!(
             "--self-heal --name={name} --initial-cluster=a=http://a:1"
         ))
-        .config
+        .0
         .cluster
     };
     assert!(!cluster("a").joins_existing && cluster("b").joins_existing);
@@ -294,7 +294,7 @@ fn with_self_heal_a_member_that_is_not_listed_only_joins() {
 #[test]
 fn membership_flags_have_etcds_defaults_and_take_effect() {
     let settings = |flags: &str| {
-        let Loaded { config, notes, .. } = loaded(&format!("--name m --data-dir d{flags}"));
+        let (config, notes) = loaded(&format!("--name m --data-dir d{flags}"));
         assert_eq!(notes, []);
         let set = config.membership;
         (
@@ -333,7 +333,7 @@ fn retention_is_hours_a_duration_or_revisions() {
             Some(AutoCompaction::Revisions(1000)),
         ),
     ] {
-        assert_eq!(loaded(line).config.cluster.auto_compaction, settings, "{line}");
+        assert_eq!(loaded(line).0.cluster.auto_compaction, settings, "{line}");
     }
     for (line, message) in [
         (
@@ -388,7 +388,7 @@ fn tls_settings_that_change_nothing_are_noted() {
     let notes = loaded(&format!(
         "--name m --data-dir d --cert-file a --key-file b --auto-tls --cipher-suites {suites}"
     ))
-    .notes;
+    .1;
     assert_eq!(
         notes,
         [
@@ -410,18 +410,17 @@ fn defaults_may_be_spelt_out() {
         "--name m --data-dir d --cert-file= --client-cert-auth=false --auto-compaction-retention=0 --cors=* \
          --auto-compaction-mode=periodic --tls-min-version=TLS1.2 --force-new-cluster=false --bcrypt-cost=10",
     )
-    .notes;
+    .1;
     assert_eq!(notes, []);
     assert_eq!(
-        loaded("--name m --data-dir d --auto-compaction-retention=0s").notes,
+        loaded("--name m --data-dir d --auto-compaction-retention=0s").1,
         []
     );
 }
 
 #[test]
 fn settings_without_effect_are_named_in_the_log() {
-    let notes =
-        loaded("--name m --data-dir d --max-snapshots 7 --backend-bbolt-freelist-type array --v").notes;
+    let notes = loaded("--name m --data-dir d --max-snapshots 7 --backend-bbolt-freelist-type array --v").1;
     let settings: Vec<String> = notes
         .iter()
         .map(|note| match note {
@@ -438,7 +437,7 @@ fn settings_without_effect_are_named_in_the_log() {
 #[test]
 fn moving_all_watches_is_logged_as_without_effect_if_failover_is_off() {
     let line = "--name m --data-dir d --client-failover-all-watches";
-    let notes_of = |line: &str| Settings::load(&words(line), &[], || None).unwrap().1;
+    let notes_of = |line: &str| Config::load(&words(line), &[], || None).unwrap().1;
     assert_eq!(notes_of(line), []);
     let notes = notes_of(&format!("{line} --client-failover=false"));
     assert_eq!(without_effect(&notes), ["--client-failover-all-watches"]);
@@ -455,8 +454,8 @@ fn all_watches_move_unless_either_failover_flag_is_false() {
         ("--client-failover=false --client-failover-all-watches", false),
     ] {
         let line = format!("--name m --data-dir d {flags}");
-        let (settings, _) = Settings::load(&words(line.trim()), &[], || None).unwrap();
-        assert_eq!(!settings.later.keeps_plain_watches, moves, "{flags}");
+        let (settings, _) = Config::load(&words(line.trim()), &[], || None).unwrap();
+        assert_eq!(settings.fails_over_all_watches, moves, "{flags}");
     }
 }
 
@@ -471,7 +470,7 @@ fn variables_are_settings_unless_empty_or_unknown() {
         ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true"),
         ("PATH", "/bin"),
     ];
-    let Loaded { config, notes } = read("--data-dir d", &environment).expect("valid");
+    let (config, notes) = read("--data-dir d", &environment).expect("valid");
     assert_eq!(config.name, "e");
     assert_eq!(config.data_dir, PathBuf::from("d"));
     assert!(config.feature_gates.enabled("InitialCorruptCheck"));
@@ -513,7 +512,7 @@ fn a_bad_variable_is_refused_with_its_name() {
 
 #[test]
 fn localhost_is_not_advertised_from_an_unspecified_address() {
-    let Loaded { config, notes } = loaded("--name m --listen-peer-urls http://0.0.0.0:2380");
+    let (config, notes) = loaded("--name m --listen-peer-urls http://0.0.0.0:2380");
     assert_eq!(
         urls::join(&config.cluster.advertise_peer_urls),
         "http://10.0.0.7:2380"
@@ -522,7 +521,7 @@ fn localhost_is_not_advertised_from_an_unspecified_address() {
     assert!(notes.contains(&Note::HostDetected {
         host: "10.0.0.7".into()
     }));
-    let config = loaded("--listen-peer-urls http://127.0.0.1:2380").config;
+    let config = loaded("--listen-peer-urls http://127.0.0.1:2380").0;
     assert_eq!(
         urls::join(&config.cluster.advertise_peer_urls),
         "http://localhost:2380"
@@ -533,10 +532,9 @@ fn localhost_is_not_advertised_from_an_unspecified_address() {
 fn lease_checkpoints_are_on_unless_turned_off() {
     let interval = |line: &str| {
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        let (settings, _) = Settings::load(&arguments, &[], || None).expect(line);
-        settings.lease_checkpoint_interval()
+        let (settings, _) = Config::load(&arguments, &[], || None).expect(line);
+        settings.lease_checkpoint_interval
     };
-    assert!(refused("--lease-checkpoint-interval=2s").contains("Settings::load"));
     assert_eq!(interval(""), Some(Duration::from_secs(300)));
     assert_eq!(
         interval("--lease-checkpoint-interval=2s"),
@@ -549,19 +547,18 @@ fn lease_checkpoints_are_on_unless_turned_off() {
 
 #[test]
 fn space_is_reclaimed_unless_turned_off() {
-    assert!(loaded("").config.reclaims_space());
+    assert!(loaded("").0.reclaim_space);
     let off = loaded("--reclaim-space=false --feature-gates=AllBeta=true");
-    assert!(!off.config.reclaims_space());
+    assert!(!off.0.reclaim_space);
     let off = read("", &[("ETCD_RECLAIM_SPACE", "false")]).expect("valid");
-    assert!(!off.config.reclaims_space());
+    assert!(!off.0.reclaim_space);
     let (_directory, line) = file("reclaim-space: false\n");
-    assert!(!loaded(&line).config.reclaims_space());
+    assert!(!loaded(&line).0.reclaim_space);
 }
 
 #[test]
 fn log_settings_are_read() {
-    let config =
-        loaded("--log-outputs=stderr,/tmp/x.log,stderr --log-level=panic --log-format=console").config;
+    let config = loaded("--log-outputs=stderr,/tmp/x.log,stderr --log-level=panic --log-format=console").0;
     assert_eq!(
         config.log,
         LogSettings {
@@ -594,7 +591,7 @@ fn flags_go_before_variables_and_variables_before_the_file() {
          colour: 'off'\npeer-transport-security:\n  peer: none\n",
     );
     let line = format!("{line} --heartbeat-interval 20");
-    let Loaded { config, notes } = read(&line, &[("ETCD_MAX_TXN_OPS", "8")]).unwrap();
+    let (config, notes) = read(&line, &[("ETCD_MAX_TXN_OPS", "8")]).unwrap();
     assert_eq!(config.name, "of-the-file");
     assert_eq!(config.limits.max_txn_ops, 8);
     assert_eq!(config.cluster.heartbeat, Duration::from_millis(20));
@@ -616,7 +613,7 @@ fn the_file_can_be_named_by_a_variable() {
     let (_directory, line) = file("name: one\n");
     let path = line.rsplit_once(' ').unwrap().1;
     let loaded = read("", &[("ETCD_CONFIG_FILE", path)]).unwrap();
-    assert_eq!(loaded.config.name, "one");
+    assert_eq!(loaded.0.name, "one");
 }
 
 /// What etcd ships as an example, some of whose keys it has dropped itself.
@@ -633,7 +630,7 @@ fn a_file_that_spells_out_what_is_usual_starts_a_member() {
          logger: zap\nlog-outputs: [stderr]\nforce-new-cluster: false\nauto-compaction-mode: periodic\n\
          auto-compaction-retention: \"1\"\n",
     );
-    let Loaded { config, .. } = loaded(&line);
+    let (config, _) = loaded(&line);
     assert_eq!(config.log.level, LogLevel::Debug);
     assert_eq!(
         config.cluster.auto_compaction,
@@ -677,7 +674,7 @@ fn every_value_of_the_file_that_is_not_used_is_logged() {
          experimental-set-member-localaddr: true\npeer-transport-security:\n  auto-tls: true\n---\nname: c\n",
     );
     let line = format!("{line} --peer-auto-tls=false --experimental-set-member-localaddr=false");
-    let Loaded { config, notes } = read(&line, &[("ETCD_DATA_DIR", "of-the-unit")]).unwrap();
+    let (config, notes) = read(&line, &[("ETCD_DATA_DIR", "of-the-unit")]).unwrap();
     assert_eq!(config.data_dir, PathBuf::from("of-the-unit"));
     assert_eq!((config.name.as_str(), config.membership.max_learners), ("b", 3));
     assert!(!config.feature_gates.enabled("SetMemberLocalAddr"));
@@ -715,7 +712,7 @@ fn forms_of_a_file_that_etcd_takes_are_accepted() {
         "client-transport-security: &t\n  auto-tls: false\npeer-transport-security:\n  <<: *t",
     ] {
         let (_directory, line) = file(&format!("name: a\n{text}\n"));
-        let Loaded { config, notes } = read(&line, &[]).expect(text);
+        let (config, notes) = read(&line, &[]).expect(text);
         assert_eq!(
             (config.name.as_str(), &config.log),
             ("a", &LogSettings::default()),
@@ -733,7 +730,7 @@ fn nested_keys_take_effect() {
          client-transport-security:\n  allowed-cn: ['Acme, Inc.', admin]\n  skip-client-san-verification: true\n\
          PeerTLSInfo:\n  CRLFile: peers.crl\n",
     );
-    let config = loaded(&line).config;
+    let config = loaded(&line).0;
     assert!(config.listen.reuse_port);
     assert_eq!(config.security.client.allowed_cns, ["Acme, Inc.", "admin"]);
     assert!(config.security.client.skip_client_san_verification);
@@ -751,14 +748,14 @@ fn harmless_settings_are_logged_instead_of_refused() {
         ("--log-outputs=systemd/journal", "--log-outputs=systemd/journal"),
         ("--peer-client-cert-auth", "--peer-client-cert-auth"),
     ] {
-        assert_eq!(without_effect(&loaded(flag).notes), [setting]);
+        assert_eq!(without_effect(&loaded(flag).1), [setting]);
     }
 }
 
 #[test]
 fn zero_stands_for_the_default_where_it_does_in_etcd() {
     let flags = "--max-concurrent-streams=0 --warning-unary-request-duration=0 --self-signed-cert-validity=0";
-    let config = loaded(flags).config;
+    let config = loaded(flags).0;
     assert_eq!(config.limits.max_concurrent_streams, u32::MAX);
     assert_eq!(config.warning_unary_request_duration, Duration::from_millis(300));
     assert_eq!(config.security.self_signed_years, 1);
@@ -771,7 +768,7 @@ fn credentials_of_discovery_are_not_logged() {
     );
     let notes = read(&line, &[("ETCD_DISCOVERY_USER", "root:top-secret")])
         .unwrap()
-        .notes;
+        .1;
     let notes = format!("{notes:?}");
     assert!(
         notes.contains("<redacted>") && !notes.contains("top-secret"),
@@ -789,12 +786,12 @@ fn credentials_of_discovery_are_not_logged() {
 fn log_rotation_needs_one_file_and_sound_settings() {
     assert_eq!(
         loaded("--log-outputs=a --log-rotation-config-json=x")
-            .config
+            .0
             .log_rotation,
         None
     );
     let rotating = "--enable-log-rotation --log-outputs=stderr,a";
-    let default = loaded(rotating).config.log_rotation.unwrap();
+    let default = loaded(rotating).0.log_rotation.unwrap();
     assert_eq!(
         (default.file_bytes_max, default.age_max, default.old_files_max),
         (100 << 20, None, None)
@@ -802,7 +799,7 @@ fn log_rotation_needs_one_file_and_sound_settings() {
     let json = r#"{"maxsize":2,"maxAge":1,"maxbackups":3,"localtime":true,"compress":true}"#;
     assert_eq!(
         loaded(&format!("{rotating} --log-rotation-config-json={json}"))
-            .config
+            .0
             .log_rotation,
         Some(LogRotation {
             file_bytes_max: 2 << 20,
@@ -837,7 +834,7 @@ fn log_rotation_needs_one_file_and_sound_settings() {
 #[test]
 fn tls13_suites_may_be_listed_and_leave_tls12_to_the_others() {
     let versions = |suites: &str| {
-        let config = loaded(&format!("--cipher-suites={suites}")).config;
+        let config = loaded(&format!("--cipher-suites={suites}")).0;
         tls_policy::Policy::new(&config.security.policy)
             .unwrap()
             .0
@@ -859,28 +856,25 @@ fn a_malformed_prefix_rule_stops_the_start() {
         "ETCD_QUOTA_PREFIX_BYTES".to_owned(),
         "/a/*/=1\n/b/=-1\n".to_owned(),
     )];
-    let (settings, _) = Settings::load(&[], &variable, || None).unwrap();
-    assert_eq!(settings.later.quotas.prefix_rules.to_string(), "/a/*/=1,/b/=-1");
+    let (settings, _) = Config::load(&[], &variable, || None).unwrap();
+    assert_eq!(settings.quotas.prefix_rules.to_string(), "/a/*/=1,/b/=-1");
 }
 
 #[test]
 fn a_priority_has_a_range_and_a_witness_excludes_what_contradicts_it() {
     let settings = |line: &str| {
         let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        Settings::load(&words, &[], || None).unwrap().0
+        Config::load(&words, &[], || None).unwrap().0
     };
-    assert_eq!(
-        settings("--leader-priority=100").later.leader_priority.number(),
-        100
-    );
+    assert_eq!(settings("--leader-priority=100").leader_priority.number(), 100);
     for number in ["-1", "101", "256"] {
         assert!(refused(&format!("--leader-priority={number}")).contains("must be from 0 to 100"));
     }
     let witness = settings("--witness --listen-client-urls=http://0.0.0.0:2379 --force-new-cluster=false");
     assert_eq!(
         (
-            witness.later.leader_priority.number(),
-            witness.config.advertise_client_urls.len()
+            witness.leader_priority.number(),
+            witness.advertise_client_urls.len()
         ),
         (-1, 0)
     );
@@ -905,9 +899,8 @@ fn a_replica_never_bootstraps_and_excludes_the_flags_of_a_voter() {
         "--self-heal",
         "--force-new-cluster",
     ] {
-        let (settings, _) =
-            Settings::load(&["--replica", harmless].map(str::to_owned), &[], || None).unwrap();
-        assert!(settings.later.has_replica_flag && settings.config.cluster.joins_existing);
+        let (settings, _) = Config::load(&["--replica", harmless].map(str::to_owned), &[], || None).unwrap();
+        assert!(settings.has_replica_flag && settings.cluster.joins_existing);
     }
     for flag in [
         "--witness=true",

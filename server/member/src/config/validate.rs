@@ -8,14 +8,20 @@ use std::time::Duration;
 use kelson_raft::config::LeaderPriority;
 use kelson_storage::limits::CACHE_BYTES_DEFAULT;
 
+use super::archive::ArchiveSettings;
 use super::auth::AuthSettings;
 use super::diagnostics::Note;
+use super::discovery::Discovery;
 use super::flags::merge::Values;
 use super::flags::quantity;
 use super::http::HttpSettings;
+use super::self_add::SelfAdd;
+use super::storage::{QuotaSettings, StorageSettings};
 use super::tls::Security;
+use super::traces::TraceSettings;
 use super::urls::Url;
 use super::{AutoCompaction, ClusterSettings, Config, Keepalive, Limits, Listen, MembershipSettings, log};
+use crate::base::encryption::KeySource;
 use crate::base::workers::WORKERS_MAX;
 use crate::rpc::response_budget::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
 
@@ -34,6 +40,8 @@ const WARNING_UNARY_DURATION_DEFAULT: Duration = Duration::from_millis(300);
 /// `--snapshot-count` and `--snapshot-catchup-entries` when set to 0. Source: etcd's defaults.
 const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
 const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
+/// Longest `--restored`, in bytes.
+const TOKEN_BYTES_MAX: usize = 256;
 
 /// Checks `values` and makes the configuration of them.
 pub(super) fn config(
@@ -60,8 +68,7 @@ pub(super) fn config(
     )?;
     let mut advertise = Advertise::new(values)?;
     advertise.replace_unspecified(&listen, notes, default_host);
-    let mut feature_gates = values.feature_gates();
-    feature_gates.reclaim_space = values.bool("reclaim-space");
+    let feature_gates = values.feature_gates();
     feature_gates.validate()?;
     for (gate, value) in feature_gates.iter() {
         if let Some(reason) = gate.without_effect
@@ -73,12 +80,11 @@ pub(super) fn config(
             });
         }
     }
-    Ok(Config {
-        data_dir: data_dir(values, &name, notes),
-        wal_dir: Some(values.text("wal-dir"))
-            .filter(|dir| !dir.is_empty())
-            .map(PathBuf::from),
-        cluster: cluster(values, &name, advertise.peer)?,
+    let data_dir = data_dir(values, &name, notes);
+    let cluster = cluster(values, &name, advertise.peer)?;
+    let mut config = Config {
+        data_dir,
+        wal_dir: path(values, "wal-dir"),
         membership: MembershipSettings {
             strict_reconfig_check: values.bool("strict-reconfig-check"),
             // As in etcd, a negative limit allows no learner.
@@ -120,9 +126,63 @@ pub(super) fn config(
         unsafe_no_fsync: values.bool("unsafe-no-fsync"),
         log,
         log_rotation,
+        reclaim_space: values.bool("reclaim-space"),
+        lease_checkpoint_interval: feature_gates
+            .enabled("LeaseCheckpoint")
+            .then_some(lease_checkpoint_interval(values)?),
+        restored: restored(values)?,
+        storage: StorageSettings {
+            compresses: values.bool("compression"),
+            keys: KeySource::of(|name| values.text(name))?,
+        },
+        quotas: QuotaSettings::of(values, cluster.quota_backend_bytes, notes)?,
+        fairness: values.bool("fairness"),
+        client_failover: values.bool("client-failover"),
+        fails_over_all_watches: fails_over_all_watches(values, notes),
+        has_replica_flag: replica(values)?,
+        leader_priority: leader_priority(values)?,
+        archive: ArchiveSettings::of(values)?,
+        traces: TraceSettings::of(values, &name, notes)?,
+        root_password_file: path(values, "auth-root-password-file"),
+        shadow_dir: path(values, "shadow-dir"),
+        is_throwaway: false,
+        arguments: Vec::new(),
+        discovery: None,
+        self_add: None,
+        cluster,
         feature_gates,
         name,
-    })
+    };
+    // These two are checked against the other settings.
+    config.discovery = Discovery::of(values, &mut config, notes)?;
+    config.self_add = SelfAdd::of(values, &config)?;
+    Ok(config)
+}
+
+fn path(values: &Values, flag: &str) -> Option<PathBuf> {
+    Some(values.text(flag))
+        .filter(|path| !path.is_empty())
+        .map(PathBuf::from)
+}
+
+fn restored(values: &Values) -> Result<Option<String>, String> {
+    let token = values.text("restored");
+    if token.len() > TOKEN_BYTES_MAX {
+        return Err(format!("--restored has at most {TOKEN_BYTES_MAX} bytes"));
+    }
+    Ok(Some(token).filter(|token| !token.is_empty()))
+}
+
+fn fails_over_all_watches(values: &Values, notes: &mut Vec<Note>) -> bool {
+    const FLAG: &str = "client-failover-all-watches";
+    let fails_over = values.bool("client-failover");
+    if !fails_over && values.bool(FLAG) && values.is_given(FLAG) {
+        notes.push(Note::WithoutEffect {
+            setting: format!("--{FLAG}"),
+            reason: "--client-failover is false",
+        });
+    }
+    fails_over && values.bool(FLAG)
 }
 
 fn or_default(value: u64, default: u64) -> u64 {
@@ -181,18 +241,16 @@ fn worker_threads(values: &Values) -> Result<usize, String> {
     })
 }
 
-pub(super) fn leases(values: &Values) -> Result<super::settings::LeaseSettings, String> {
+fn lease_checkpoint_interval(values: &Values) -> Result<Duration, String> {
     let interval = values.duration("lease-checkpoint-interval").length();
     if interval < Duration::from_secs(1) {
         return Err("--lease-checkpoint-interval must be at least 1s".to_owned());
     }
-    Ok(super::settings::LeaseSettings {
-        checkpoint_interval: interval,
-    })
+    Ok(interval)
 }
 
 /// Returns the priority that `--leader-priority` or `--witness` sets.
-pub(super) fn leader_priority(values: &Values) -> Result<LeaderPriority, String> {
+fn leader_priority(values: &Values) -> Result<LeaderPriority, String> {
     if !values.bool("witness") {
         let number = values.int("leader-priority");
         let priority = u8::try_from(number).ok().and_then(LeaderPriority::new);
@@ -222,7 +280,7 @@ pub(super) fn leader_priority(values: &Values) -> Result<LeaderPriority, String>
 }
 
 /// Returns `--replica`, unless it comes with a flag that is only for voters.
-pub(super) fn replica(values: &Values) -> Result<bool, String> {
+fn replica(values: &Values) -> Result<bool, String> {
     let conflict = if !values.bool("replica") {
         return Ok(false);
     } else if values.bool("witness") {

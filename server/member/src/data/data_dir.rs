@@ -561,9 +561,9 @@ mod tests {
 
     fn config(directory: &Path) -> Config {
         let arguments = ["--name", "m", "--data-dir", directory.to_str().expect("text")].map(str::to_owned);
-        crate::config::load(&arguments, &[], || None::<IpAddr>)
+        Config::load(&arguments, &[], || None::<IpAddr>)
             .expect("valid")
-            .config
+            .0
     }
 
     fn refusal(directory: &Path) -> String {

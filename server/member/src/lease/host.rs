@@ -130,7 +130,7 @@ impl Host for NodeHost {
     }
 
     async fn ask_leader(&self, request: Bytes) -> Result<Bytes, LeaderCallError> {
-        self.node.ask_leader(request).await
+        self.node.call_leader(request).await
     }
 
     fn serve_leader(&self, service: Arc<dyn LeaderService>) {

@@ -24,7 +24,7 @@ use super::expiry::{Expiry, Renewal};
 use super::host::{Host, NodeHost};
 use super::task::ExpiryTask;
 use super::wire::{Reply, Request};
-use super::{CHECKPOINT_INTERVAL_DEFAULT, KeepAliveAnswer, LeaseCounts, LeaseError, TimeToLiveAnswer};
+use super::{KeepAliveAnswer, LeaseCounts, LeaseError, TimeToLiveAnswer};
 
 /// Time between attempts while leadership or the fate of a lease is in doubt. Source: etcd's pause between
 /// tries of a lease renewal.
@@ -108,14 +108,11 @@ pub struct LeaseKeeper {
 impl LeaseKeeper {
     /// Creates a keeper over `node`, which also serves the lease requests that other members forward. Returns
     /// it with the task that expires leases, which ends when the node stops.
-    pub fn start(node: Node) -> (Self, impl Future<Output = ()>) {
-        Self::start_with(node, Some(CHECKPOINT_INTERVAL_DEFAULT))
-    }
-
-    /// Like [`LeaseKeeper::start`]. While it leads, this member records the remaining TTL of each lease that
+    ///
+    /// While it leads, this member records the remaining TTL of each lease that
     /// it has not renewed every few seconds, and of any other after `checkpoint_interval` without a renewal.
     /// With `None` it records none, but still honors and clears those of other leaders.
-    pub fn start_with(node: Node, checkpoint_interval: Option<Duration>) -> (Self, impl Future<Output = ()>) {
+    pub fn start(node: Node, checkpoint_interval: Option<Duration>) -> (Self, impl Future<Output = ()>) {
         let (shared, task) = start(NodeHost::new(node), checkpoint_interval);
         (Self { shared }, task)
     }

@@ -34,10 +34,6 @@ use bytes::Bytes;
 pub(crate) use self::checkpoints::BATCH_LEASES_MAX;
 pub use self::keeper::LeaseKeeper;
 
-/// Longest time without a renewal after which a lease gets a checkpoint. Source: etcd
-/// `defaultLeaseCheckpointInterval`.
-const CHECKPOINT_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
-
 /// Smallest TTL granted, in seconds: 1.5 election timeouts, rounded up, so that a lease outlives a leader
 /// change. Source: etcd `minTTL`.
 pub fn minimum_ttl(election_timeout: Duration) -> i64 {

@@ -82,12 +82,8 @@ fn all_queues() -> impl Iterator<Item = Arc<Queue>> {
 /// Starts logging for the whole process. Nothing is changed when it was started already.
 ///
 /// Lines are written asynchronously: call [`flush`] before the process exits.
-pub fn start(settings: &LogSettings) -> Result<(), String> {
-    start_with_rotation(settings, None)
-}
-
-/// As [`start`]. With a `rotation`, the outputs that are files are rotated.
-pub fn start_with_rotation(settings: &LogSettings, rotation: Option<&LogRotation>) -> Result<(), String> {
+/// With a `rotation`, the outputs that are files are rotated.
+pub fn start(settings: &LogSettings, rotation: Option<&LogRotation>) -> Result<(), String> {
     if QUEUES.get().is_some() {
         return Ok(());
     }

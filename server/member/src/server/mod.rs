@@ -58,7 +58,7 @@ use crate::backup::space::own_directories;
 use crate::base::encryption::KeySource;
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::base::workers::{Pool, Workers};
-use crate::config::{Config, Settings, urls};
+use crate::config::{Config, urls};
 use crate::data::data_dir::DataDir;
 use crate::data::marks::Marks;
 use crate::data::owner::follow_member;
@@ -97,17 +97,13 @@ pub enum ServerError {
     TaskPanicked,
 }
 
-/// Like [`run_with`], with the defaults of the settings that a [`Config`] cannot hold.
-pub async fn run(config: Config) -> ExitCode {
-    run_with(config.into()).await
-}
 
 /// Runs a member until a signal stops it or it fails. It logs any failure, and returns the process's exit
 /// code.
-pub async fn run_with(settings: Settings) -> ExitCode {
-    follow_member(&settings.config.data_dir);
+pub async fn run(config: Config) -> ExitCode {
+    follow_member(&config.data_dir);
     let exit = match Signals::listen() {
-        Ok(signals) => run_in(Host::Process(signals), settings).await,
+        Ok(signals) => run_in(Host::Process(signals), config).await,
         Err(cause) => failed(&ServerError::Start(format!("cannot listen for signals: {cause}"))),
     };
     exit.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
@@ -117,12 +113,12 @@ pub async fn run_with(settings: Settings) -> ExitCode {
 pub type Exit = Result<(), String>;
 
 /// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
-pub async fn run_in(mut host: Host, settings: Settings) -> Exit {
-    log_configuration(&settings);
+pub async fn run_in(mut host: Host, config: Config) -> Exit {
+    log_configuration(&config);
     let (mut found, mut may_discard) = (None, true);
     loop {
-        let ending = match Server::start(&settings, &mut host, found.take(), may_discard).await {
-            Ok(Startup::Serving(server)) => server.serve(&settings, &mut host).await,
+        let ending = match Server::start(&config, &mut host, found.take(), may_discard).await {
+            Ok(Startup::Serving(server)) => server.serve(&config, &mut host).await,
             Ok(Startup::Ended(ending)) => ending,
             Err(cause) => return failed(&cause),
         };
@@ -201,18 +197,17 @@ impl Server {
     /// Starts a member. `found` is what the previous attempt has found out. `may_discard` says that none has
     /// ended with an empty directory that the cluster refused, which bounds the attempts.
     async fn start(
-        settings: &Settings,
+        config: &Config,
         host: &mut Host,
         found: Option<Mark>,
         may_discard: bool,
     ) -> Result<Startup, ServerError> {
-        let config = Arc::new(settings.config.clone());
-        let (bound, transport) = Bound::bind(&config).map_err(ServerError::Start)?;
-        let root = RootPassword::read(settings).map_err(ServerError::Start)?;
-        let tracer = settings.later.traces.as_ref().map(Tracer::start).transpose();
+        let (bound, transport) = Bound::bind(&Arc::new(config.clone())).map_err(ServerError::Start)?;
+        let root = RootPassword::read(config).map_err(ServerError::Start)?;
+        let tracer = config.traces.as_ref().map(Tracer::start).transpose();
         let tracer = tracer.map_err(ServerError::Start)?;
         let is_removed = found == Some(Mark::Removed);
-        let (node, data_dir) = match start_node(settings, &transport, &bound.endpoints, found, host).await {
+        let (node, data_dir) = match start_node(config, &transport, &bound.endpoints, found, host).await {
             Ok(Some(started)) => started,
             Ok(None) => return Ok(Startup::Ended(Ending::Exit(Ok(())))),
             Err(ServerError::Fault(Fault::Removed)) if is_removed => {
@@ -226,14 +221,14 @@ impl Server {
             Err(cause) => return Err(cause),
         };
         node.set_bulletin(bound.authenticator.time_exchange.clone());
-        bound.endpoints.set_wait(waiting::of_node(settings, &node));
-        let (mut server, context, clients) = Self::assemble(settings, bound, &transport, node, data_dir);
+        bound.endpoints.set_wait(waiting::of_node(config, &node));
+        let (mut server, context, clients) = Self::assemble(config, bound, &transport, node, data_dir);
         if let Some(tracer) = tracer {
             server.tracer = Some(context.shared.tracer.get_or_init(|| tracer).clone());
         }
         let mut clients = Some(clients);
-        let may_discard = may_discard && gather::flags(settings).joins();
-        match server.join(settings, root, host, &*transport, &mut clients).await {
+        let may_discard = may_discard && gather::flags(config).joins();
+        match server.join(config, root, host, &*transport, &mut clients).await {
             Ok(true) => {}
             Ok(false) => return Ok(Startup::Ended(Ending::Exit(server.end().await))),
             Err(cause) => {
@@ -242,14 +237,13 @@ impl Server {
                 return Ok(Startup::Ended(
                     match is_refusal && may_discard && server.node.is_empty() {
                         true => server.start_over(cause).await,
-                        false => server.fail(settings, cause, true).await,
+                        false => server.fail(config, cause, true).await,
                     },
                 ));
             }
         }
         let marks = Marks::of(&config);
-        let instance = settings
-            .later
+        let instance = config
             .self_add
             .as_ref()
             .map(|self_add| marks.set_instance(&self_add.instance));
@@ -258,12 +252,12 @@ impl Server {
             .and(marks.record_acceptance())
             .and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
-        server.start_member_tasks(settings, &context);
+        server.start_member_tasks(config, &context);
         if server.node.has_replica_flag() && !server.node.is_replica() {
             warn!("--replica has no effect, because this member is a voter; it was promoted or forced");
         }
         info!("ready to serve client requests");
-        server.open(settings, &mut clients);
+        server.open(config, &mut clients);
         server.start_cluster_tasks();
         host.ready();
         Ok(Startup::Serving(Box::new(server)))
@@ -271,16 +265,16 @@ impl Server {
 
     /// Builds the services over a running `node`, and connects the metrics and probes to them.
     fn assemble(
-        settings: &Settings,
+        config: &Config,
         bound: Bound,
         transport: &Arc<PeerTransport>,
         node: Node,
         data_dir: DataDir,
     ) -> (Self, Arc<ServiceContext>, Clients) {
-        let (config, endpoints) = (&settings.config, bound.endpoints);
+        let endpoints = bound.endpoints;
         let mut vital = JoinSet::new();
         let (context, faults) = services(
-            settings,
+            config,
             &node,
             bound.authenticator,
             bound.workers.pool(),
@@ -290,11 +284,11 @@ impl Server {
         context
             .shared
             .fairness
-            .set_enabled(!settings.later.is_fairness_off);
-        (context.shared.failover).set_enabled(!settings.later.is_failover_off);
-        (context.shared.failover).set_moves_all_watches(!settings.later.keeps_plain_watches);
-        (context.node).report_client_failover(!settings.later.keeps_plain_watches);
-        let rules = &settings.later.quotas.prefix_rules;
+            .set_enabled(config.fairness);
+        (context.shared.failover).set_enabled(config.client_failover);
+        (context.shared.failover).set_moves_all_watches(config.fails_over_all_watches);
+        (context.node).report_client_failover(config.fails_over_all_watches);
+        let rules = &config.quotas.prefix_rules;
         if !rules.all().is_empty() {
             context
                 .shared
@@ -313,7 +307,7 @@ impl Server {
             prefix_quotas: context.shared.prefix_quotas.get().cloned(),
             reader: node.reader().clone(),
         });
-        endpoints.export_variables(node.clone(), settings.arguments.clone());
+        endpoints.export_variables(node.clone(), config.arguments.clone());
         endpoints.serve(Running {
             node: node.clone(),
             watch_hub: context.watch_hub.clone(),
@@ -360,17 +354,17 @@ impl Server {
     }
 
     /// Starts the tasks that look after this member's quota, token keys, backups and archive.
-    fn start_member_tasks(&mut self, settings: &Settings, context: &Arc<ServiceContext>) {
+    fn start_member_tasks(&mut self, config: &Config, context: &Arc<ServiceContext>) {
         self.spawn_until_drained(quota::watch(context.clone()));
-        if settings.later.quotas.compacts_near_quota {
+        if config.quotas.compacts_near_quota {
             self.spawn_until_drained(near_quota::run(context.clone()));
         }
         self.spawn_until_drained(crate::api::services::auth::maintain_tokens(context.clone()));
         let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
-        if let Some(backups) = Schedule::new(settings, self.node.clone(), metrics, faults) {
+        if let Some(backups) = Schedule::new(config, self.node.clone(), metrics, faults) {
             self.spawn_until_drained(backups.run());
         }
-        let archive = settings.later.archive.clone();
+        let archive = config.archive.clone();
         if let Some(location) = archive.location {
             let (node, options) = (
                 self.node.clone(),
@@ -409,7 +403,7 @@ impl Server {
 
     /// Ends a member that cannot go on: gracefully if it was removed, and otherwise immediately. Startup
     /// decides again about an old copy, and about a member that learns of its removal while it `is_starting`.
-    async fn fail(self, settings: &Settings, cause: ServerError, is_starting: bool) -> Ending {
+    async fn fail(self, config: &Config, cause: ServerError, is_starting: bool) -> Ending {
         match cause {
             ServerError::Fault(Fault::Removed) => {}
             ServerError::Fault(Fault::Unusable { .. }) if gather::disk::records(&self.config).is_old_copy => {
@@ -425,12 +419,12 @@ impl Server {
         }
         log_removal(&self.config);
         // It joins again only after a restart, which systemd's unit denies to the status 0.
-        let self_add = settings.later.self_add.as_ref();
+        let self_add = config.self_add.as_ref();
         if self_add.is_some_and(|self_add| self_add.rejoin_delay.is_some()) {
             signals::assume_termination();
         }
         match self.end().await {
-            Ok(()) if is_starting && gather::flags(settings).has_instance => {
+            Ok(()) if is_starting && gather::flags(config).has_instance => {
                 Ending::DecideAgain(Some(Mark::Removed))
             }
             exit => Ending::Exit(exit),
@@ -441,16 +435,17 @@ impl Server {
     /// Without a quorum it may open `clients` meanwhile.
     async fn join(
         &mut self,
-        settings: &Settings,
+        config: &Config,
         root: Option<RootPassword>,
         host: &mut Host,
         transport: &dyn Transport,
         clients: &mut Option<Clients>,
     ) -> Result<bool, ServerError> {
-        let (node, config) = (self.node.clone(), self.config.clone());
+        let node = self.node.clone();
+        let shared_config = self.config.clone();
         let mut publication = std::pin::pin!(async {
-            publish::publish(node.clone(), config.clone()).await;
-            crate::security::auth::startup::settle(&node, &config).await;
+            publish::publish(node.clone(), shared_config).await;
+            crate::security::auth::startup::settle(&node, config).await;
             match &root {
                 Some(root) => root.enable_auth(&node).await,
                 None => Ok(()),
@@ -459,7 +454,7 @@ impl Server {
         loop {
             tokio::select! {
                 published = &mut publication => return published.map(|()| true).map_err(ServerError::Start),
-                () = waiting::superseded(settings, &node, transport), if !self.data_dir.has_joined() => {
+                () = waiting::superseded(config, &node, transport), if !self.data_dir.has_joined() => {
                     let what = "the peers run a cluster that this member does not belong to".to_owned();
                     return Err(Fault::Unusable { path: config.data_dir.clone(), what }.into());
                 }
@@ -468,16 +463,16 @@ impl Server {
                     info!(signal, "received signal; shutting down");
                     return Ok(false);
                 }
-                () = without_quorum::may_serve(&node, settings), if clients.is_some() => {
+                () = without_quorum::may_serve(&node, config), if clients.is_some() => {
                     warn!("no quorum; serving serializable reads, status and snapshots from local data, which may be stale");
-                    self.open(settings, clients);
+                    self.open(config, clients);
                 }
             }
         }
     }
 
     /// Starts to serve clients, unless it has already.
-    fn open(&mut self, settings: &Settings, clients: &mut Option<Clients>) {
+    fn open(&mut self, config: &Config, clients: &mut Option<Clients>) {
         let Some(Clients {
             metrics_site,
             front,
@@ -494,7 +489,7 @@ impl Server {
             self.config.limits.max_request_bytes,
             self.stop.drain.clone(),
         );
-        let (status_page, sampling) = StatusPage::start(front.clone(), certificates, settings);
+        let (status_page, sampling) = StatusPage::start(front.clone(), certificates, config);
         if self.config.http.status_page {
             self.spawn_until_drained(sampling);
         }
@@ -547,10 +542,10 @@ impl Server {
     }
 
     /// Serves until a signal or a failure.
-    async fn serve(mut self, settings: &Settings, host: &mut Host) -> Ending {
+    async fn serve(mut self, config: &Config, host: &mut Host) -> Ending {
         tokio::select! {
             signal = host.stop_signal() => info!(signal, "received signal; shutting down"),
-            cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return self.fail(settings, cause, false).await,
+            cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return self.fail(config, cause, false).await,
         }
         Ending::Exit(self.end().await)
     }
@@ -627,13 +622,12 @@ impl Server {
 
 /// Builds the services' context, and starts the watch hub and the lease keeper in `vital`.
 fn services(
-    settings: &Settings,
+    config: &Config,
     node: &Node,
     authenticator: Authenticator,
     workers: &Pool,
     vital: &mut JoinSet<ServerError>,
 ) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
-    let config = &settings.config;
     let watch_options = WatchOptions::new(
         config.watch_progress_notify_interval,
         config.limits.max_request_bytes,
@@ -653,7 +647,7 @@ fn services(
         }
     };
     vital.spawn_on(batched(watching).boxed(), &runtime);
-    let (leases, expiring) = LeaseKeeper::start_with(node.clone(), settings.lease_checkpoint_interval());
+    let (leases, expiring) = LeaseKeeper::start(node.clone(), config.lease_checkpoint_interval);
     vital.spawn(
         batched(async move {
             expiring.await;
@@ -703,8 +697,7 @@ async fn fault_other_than_removal(node: &Node, config: &Config) -> Fault {
     }
 }
 
-fn log_configuration(settings: &Settings) {
-    let config = &settings.config;
+fn log_configuration(config: &Config) {
     info!(
         "etcd-version" = SERVER_VERSION,
         "kelson-version" = KELSON_VERSION,
@@ -716,28 +709,27 @@ fn log_configuration(settings: &Settings) {
         "max-wals" = config.max_wals,
         "cache-bytes" = config.cache_bytes,
         "worker-threads" = config.worker_threads,
-        "reclaim-space" = config.reclaims_space(),
+        "reclaim-space" = config.reclaim_space,
         "heartbeat-interval" = ?config.cluster.heartbeat,
         "election-timeout" = ?config.cluster.election_timeout,
-        "leader-priority" = settings.later.leader_priority.number(),
+        "leader-priority" = config.leader_priority.number(),
         "pre-vote" = config.cluster.pre_vote,
         "initial-cluster" = config.cluster.initial_cluster,
         "initial-cluster-token" = config.cluster.token,
         "quota-backend-bytes" = config.cluster.quota_backend_bytes.unwrap_or(0),
-        "quota-prefix-bytes" = %settings.later.quotas.prefix_rules,
-        "compact-near-quota" = settings.later.quotas.compacts_near_quota,
+        "quota-prefix-bytes" = %config.quotas.prefix_rules,
+        "compact-near-quota" = config.quotas.compacts_near_quota,
         "max-request-bytes" = config.limits.max_request_bytes,
         "max-txn-ops" = config.limits.max_txn_ops,
         "max-concurrent-streams" = config.limits.max_concurrent_streams,
         "unsafe-no-fsync" = config.unsafe_no_fsync,
-        compression = settings.later.storage.compresses,
-        "encryption-keys" = settings.later.storage.keys != KeySource::None,
-        fairness = !settings.later.is_fairness_off,
-        "archive-url" = settings.later.archive.location.as_ref().map(tracing::field::display),
+        compression = config.storage.compresses,
+        "encryption-keys" = config.storage.keys != KeySource::None,
+        fairness = config.fairness,
+        "archive-url" = config.archive.location.as_ref().map(tracing::field::display),
         "starting an etcd server"
     );
-    if settings
-        .later
+    if config
         .quotas
         .prefix_rules
         .limits_of(b"compact_rev_key")
@@ -748,7 +740,7 @@ fn log_configuration(settings: &Settings) {
             "a rule of --quota-prefix-bytes covers compact_rev_key; kube-apiserver cannot compact while that key is refused"
         );
     }
-    for flaw in &settings.later.quotas.flawed_rules {
+    for flaw in &config.quotas.flawed_rules {
         warn!(rule = flaw.rule, "a rule of --quota-prefix-bytes {}", flaw.cause);
     }
     if config.unsafe_no_fsync {

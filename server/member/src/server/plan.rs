@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use kelson_raft::config::{BootstrapMember, NodeConfig, NodeOptions};
-use kelson_storage::error::Fault;
+use kelson_raft::config::{BootstrapMember, NodeConfig};
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::decision::RESOLVE_TIMEOUT;
 use super::discovery;
 use crate::base::blocking::spawn_blocking;
+use crate::config::Config;
 use crate::config::bootstrap::{Bootstrap, BootstrapError};
-use crate::config::{Config, Settings};
 use crate::data::data_dir::{DataDir, Identity};
 use crate::data::marks::Marks;
 use crate::import::adoption::adopted;
@@ -19,42 +18,9 @@ use crate::import::adoption::adopted;
 /// Pause between two attempts to resolve a name. Source: `retryInterval` in etcd's `netutil`.
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns what the node must know about its membership.
-pub(super) fn options(settings: &Settings, data_dir: &DataDir) -> Result<NodeOptions, Fault> {
-    let config = &settings.config;
-    let mut options = NodeOptions::default();
-    options.joined = data_dir.has_joined();
-    let adopted = adopted(&config.data_dir)?;
-    options.adopted = adopted.as_ref().map(|adopted| adopted.end);
-    options.adopted_state = adopted.as_ref().and_then(|adopted| adopted.state);
-    options.adopted_log_ends = adopted.map(|adopted| adopted.log_ends).unwrap_or_default();
-    options.force_new_cluster = config.membership.force_new_cluster;
-    options.strict_reconfig_check = config.membership.strict_reconfig_check;
-    options.allows_self_add = settings.later.self_add.is_some();
-    options.leader_priority = settings.later.leader_priority;
-    options.has_replica_flag = settings.later.has_replica_flag;
-    options.max_learners = config.membership.max_learners;
-    options.advertised_urls = config
-        .cluster
-        .advertise_peer_urls
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    let listed = config.cluster.initial_cluster.split(',');
-    options.names_by_url = listed
-        .filter_map(|entry| entry.split_once('='))
-        .map(|(name, url)| (url.trim().to_owned(), name.trim().to_owned()))
-        .collect();
-    options.archives = settings.later.archive.location.is_some();
-    let token = Marks::of(config).token()?;
-    options.resumed_with = token.filter(|token| token.has_resumed).map(|token| token.value);
-    Ok(options)
-}
-
 /// Reads or discovers `--initial-cluster`, and waits for the names of this member that do not resolve yet.
-pub(super) async fn initial_cluster(settings: &Settings) -> Result<Bootstrap, String> {
-    let config = &settings.config;
-    let cluster = match &settings.later.discovery {
+pub(super) async fn initial_cluster(config: &Config) -> Result<Bootstrap, String> {
+    let cluster = match &config.discovery {
         Some(discovery) => discovery::discover(config, discovery).await?,
         None => config.cluster.clone(),
     };
@@ -78,9 +44,13 @@ pub(super) async fn initial_cluster(settings: &Settings) -> Result<Bootstrap, St
 /// Returns the settings of the node with `identity`. `bootstrap` is empty unless it is a founding member.
 pub(super) fn node_config(
     config: &Config,
+    data_dir: &DataDir,
     identity: Identity,
     bootstrap: Vec<BootstrapMember>,
 ) -> Result<NodeConfig, String> {
+    let adopted = adopted(&config.data_dir).map_err(|fault| fault.to_string())?;
+    let token = Marks::of(config).token().map_err(|fault| fault.to_string())?;
+    let listed = config.cluster.initial_cluster.split(',');
     Ok(NodeConfig {
         id: identity.member_id,
         cluster_id: identity.cluster_id,
@@ -95,8 +65,25 @@ pub(super) fn node_config(
         max_wals: config.max_wals,
         cache_bytes: config.cache_bytes,
         max_request_bytes: config.limits.max_request_bytes,
-        pre_vote: config.cluster.pre_vote,
         warning_apply_duration: config.warning_apply_duration,
-        unsafe_no_fsync: config.unsafe_no_fsync,
+        joined: data_dir.has_joined(),
+        force_new_cluster: config.membership.force_new_cluster,
+        strict_reconfig_check: config.membership.strict_reconfig_check,
+        max_learners: config.membership.max_learners,
+        advertised_urls: (config.cluster.advertise_peer_urls.iter())
+            .map(ToString::to_string)
+            .collect(),
+        adopted: adopted.as_ref().map(|adopted| adopted.end),
+        adopted_state: adopted.as_ref().and_then(|adopted| adopted.state),
+        adopted_log_ends: adopted.map(|adopted| adopted.log_ends).unwrap_or_default(),
+        names_by_url: listed
+            .filter_map(|entry| entry.split_once('='))
+            .map(|(name, url)| (url.trim().to_owned(), name.trim().to_owned()))
+            .collect(),
+        archives: config.archive.location.is_some(),
+        allows_self_add: config.self_add.is_some(),
+        resumed_with: token.filter(|token| token.has_resumed).map(|token| token.value),
+        leader_priority: config.leader_priority,
+        has_replica_flag: config.has_replica_flag,
     })
 }

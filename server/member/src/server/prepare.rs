@@ -19,7 +19,7 @@ use tracing::{info, warn};
 use super::decision::{Data, Disk, Evidence, Facts, Mark, Outcome, Peers, decide};
 use super::gather::peers::{PeerProbe, request_timeout};
 use super::{ServerError, gather, plan};
-use crate::config::Settings;
+use crate::config::Config;
 use crate::config::bootstrap::Bootstrap;
 use crate::data::data_dir::{DataDir, Identity};
 use crate::data::marks::Marks;
@@ -47,7 +47,7 @@ pub(super) struct Prepared {
 
 /// The state of the loop.
 pub(super) struct Preparation<'p> {
-    settings: &'p Settings,
+    config: &'p Config,
     transport: &'p dyn Transport,
     /// The HTTP endpoints, which show operators why the member is waiting.
     endpoints: &'p Endpoints,
@@ -78,19 +78,19 @@ fn failure(cause: impl ToString) -> ServerError {
 
 impl<'p> Preparation<'p> {
     pub(super) fn new(
-        settings: &'p Settings,
+        config: &'p Config,
         transport: &'p dyn Transport,
         endpoints: &'p Endpoints,
         found: Option<Mark>,
     ) -> Self {
         // With `--force-new-cluster` the member's data is the last copy, so it is never renamed in order to
         // rejoin.
-        let rejoin_delay = match &settings.later.self_add {
-            Some(self_add) if !settings.config.membership.force_new_cluster => self_add.rejoin_delay,
+        let rejoin_delay = match &config.self_add {
+            Some(self_add) if !config.membership.force_new_cluster => self_add.rejoin_delay,
             _ => None,
         };
         Self {
-            settings,
+            config,
             transport,
             endpoints,
             found,
@@ -134,7 +134,7 @@ impl<'p> Preparation<'p> {
     /// Claims the data directory, unless that is done already.
     fn claim(&mut self) -> Result<&mut DataDir, ServerError> {
         if self.data_dir.is_none() {
-            let config = &self.settings.config;
+            let config = self.config;
             self.data_dir = Some(DataDir::claim(config).map_err(failure)?);
             // The mark of a forced start lasts until the next start without the flag, even one that fails
             // before its node runs.
@@ -148,14 +148,14 @@ impl<'p> Preparation<'p> {
     }
 
     fn gather(&mut self) -> Result<Facts, ServerError> {
-        let settings = self.settings;
+        let config = self.config;
         let unclaimed = self
             .data_dir
             .is_none()
-            .then(|| gather::disk::before_claim(&settings.config));
+            .then(|| gather::disk::before_claim(config));
         let mut disk = match unclaimed.flatten() {
             Some(disk) => disk,
-            None => gather::disk::claimed(settings, self.claim()?).map_err(failure)?,
+            None => gather::disk::claimed(config, self.claim()?).map_err(failure)?,
         };
         disk.mark = self.found.take().or(disk.mark);
         disk.is_due_to_rejoin = self.rejoins_at.is_some_and(|at| Instant::now() >= at);
@@ -167,7 +167,7 @@ impl<'p> Preparation<'p> {
         }
         Ok(Facts {
             disk,
-            flags: gather::flags(settings),
+            flags: gather::flags(config),
             peers: self.peers.as_ref().map(|(_, peers)| peers.clone()),
             waited: self.first_asked.map_or(Duration::ZERO, |at| at.elapsed()),
         })
@@ -180,11 +180,8 @@ impl<'p> Preparation<'p> {
         outcome: Outcome,
         disk: &Disk,
     ) -> Result<Option<(Identity, Vec<BootstrapMember>)>, ServerError> {
-        let (settings, config) = (self.settings, &self.settings.config);
-        let (marks, token) = (
-            Marks::of(config),
-            settings.later.restored.as_deref().unwrap_or_default(),
-        );
+        let config = self.config;
+        let (marks, token) = (Marks::of(config), config.restored.as_deref().unwrap_or_default());
         match outcome {
             Outcome::Run | Outcome::Force => {
                 // A forced start clears the record of a removal now. Any other start keeps it until the
@@ -274,24 +271,22 @@ impl<'p> Preparation<'p> {
             let wait = Wait::detailed(Reason::Adopting, None, peers.collect());
             endpoints.set_wait(move || wait.clone());
         };
-        adoption::adopt(self.settings, self.transport, &publish).await
+        adoption::adopt(self.config, self.transport, &publish).await
     }
 
     /// Asks all peers for their state, and stores the responses for the next decision.
     async fn ask(&mut self, disk: &Disk) -> Result<(), ServerError> {
-        let settings = self.settings;
+        let config = self.config;
         let probe = match self.claim()?.recorded() {
-            Some(recorded) if disk.data == Data::Used => PeerProbe::with_data(
-                settings,
-                recorded.identity,
-                gather::disk::records(&settings.config).peer_urls,
-            ),
+            Some(recorded) if disk.data == Data::Used => {
+                PeerProbe::with_data(config, recorded.identity, gather::disk::records(config).peer_urls)
+            }
             _ => {
                 let initial = match self.initial.take() {
                     Some(initial) => initial,
                     None => self.begin_without_data(disk).await?,
                 };
-                PeerProbe::without_data(settings, self.initial.insert(initial), &self.former_peers)
+                PeerProbe::without_data(config, self.initial.insert(initial), &self.former_peers)
             }
         };
         self.first_asked.get_or_insert_with(Instant::now);
@@ -303,11 +298,9 @@ impl<'p> Preparation<'p> {
     /// Determines the initial cluster. With `--self-add`, the initial members wait for each other before they
     /// bootstrap, so this also starts responding to their requests.
     async fn begin_without_data(&mut self, disk: &Disk) -> Result<Bootstrap, ServerError> {
-        let config = &self.settings.config;
-        let initial = plan::initial_cluster(self.settings).await.map_err(failure)?;
-        if self.settings.later.self_add.is_some()
-            && !config.cluster.joins_existing
-            && disk.cluster == Evidence::None
+        let config = self.config;
+        let initial = plan::initial_cluster(self.config).await.map_err(failure)?;
+        if self.config.self_add.is_some() && !config.cluster.joins_existing && disk.cluster == Evidence::None
         {
             let (cluster_id, member_id, timeout) =
                 (initial.cluster_id, initial.member_id, request_timeout(config));
@@ -340,8 +333,7 @@ impl<'p> Preparation<'p> {
                 None => add(self.transport, url, cluster_id, member_id, urls).await,
             }
         };
-        let changed =
-            tokio::time::timeout(request_timeout(&self.settings.config) + CHANGE_TIMEOUT, changing).await;
+        let changed = tokio::time::timeout(request_timeout(self.config) + CHANGE_TIMEOUT, changing).await;
         if let Err(error) = changed.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
             let change = old.map_or_else(
                 || "add this member".to_owned(),
@@ -368,15 +360,15 @@ impl<'p> Preparation<'p> {
 
     /// Records `identity` in the data directory, for a member that joins with an empty log.
     fn join(&mut self, identity: Identity) -> Result<Option<(Identity, Vec<BootstrapMember>)>, ServerError> {
-        let settings = self.settings;
+        let config = self.config;
         let data_dir = self.claim()?;
         // Discard the ids of an earlier attempt. That loses nothing, because a node exchanges no message
         // before its directory is marked as started.
         if data_dir.recorded().is_some() {
             data_dir.discard().map_err(failure)?;
         }
-        if let Some(self_add) = &settings.later.self_add {
-            Marks::of(&settings.config)
+        if let Some(self_add) = &config.self_add {
+            Marks::of(config)
                 .set_instance(&self_add.instance)
                 .map_err(failure)?;
         }
@@ -388,7 +380,7 @@ impl<'p> Preparation<'p> {
     /// Renames the member's data, so that it can join as a new member. `is_outdated` is whether the data is
     /// an old copy, rather than that of a removed member.
     fn set_aside(&mut self, is_outdated: bool) -> Result<(), ServerError> {
-        let config = &self.settings.config;
+        let config = self.config;
         let (data_dir, former_peers) = (
             self.data_dir.take().expect("it has data"),
             gather::disk::records(config).peer_urls,
@@ -415,7 +407,7 @@ impl<'p> Preparation<'p> {
         });
         // The details are shown to anyone, so they are withheld if auth may be on. Data that has not been
         // opened may have auth enabled.
-        let wait = match disk.data == Data::None && self.settings.later.root_password_file.is_none() {
+        let wait = match disk.data == Data::None && self.config.root_password_file.is_none() {
             true => Wait::detailed(reason, Some(text.clone()), states.collect()),
             false => Wait::named(reason),
         };

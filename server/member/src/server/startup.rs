@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use kelson_raft::environment::Environment;
-use kelson_raft::executor::Executor;
 use kelson_raft::node::Node;
+use kelson_raft::runtime::executor::Executor;
 use kelson_storage::disk::EncodedDisk;
 use kelson_storage::encoding::Encoding;
 use kelson_storage::error::Fault;
@@ -21,8 +21,8 @@ use crate::api::router::Router;
 use crate::base::blocking::spawn_blocking;
 use crate::base::encryption;
 use crate::base::workers::Workers;
+use crate::config::Config;
 use crate::config::tls_policy::Policy;
-use crate::config::{Config, Settings};
 use crate::data::copies;
 use crate::data::data_dir::DataDir;
 use crate::frontend::http::wait::{Reason, Wait};
@@ -137,17 +137,16 @@ impl Bound {
 /// was removed fails with [`Fault::Removed`]. `found` is what the previous node of this process has found out
 /// about the directory.
 pub(super) async fn start_node(
-    settings: &Settings,
+    config: &Config,
     transport: &Arc<PeerTransport>,
     endpoints: &Endpoints,
     found: Option<Mark>,
     host: &mut Host,
 ) -> Result<Option<(Node, DataDir)>, ServerError> {
-    let config = &settings.config;
     let preparing = async {
         // A key that cannot be read ends the start before anything changes.
-        let encoding = load_encoding(settings).await.map_err(ServerError::Start)?;
-        let prepared = Preparation::new(settings, &**transport, endpoints, found)
+        let encoding = load_encoding(config).await.map_err(ServerError::Start)?;
+        let prepared = Preparation::new(config, &**transport, endpoints, found)
             .run()
             .await?;
         // The data that was set aside may have had other keys.
@@ -173,21 +172,17 @@ pub(super) async fn start_node(
         founding = !founders.is_empty(),
         "starting local member"
     );
-    let options =
-        plan::options(settings, &data_dir).map_err(|fault| ServerError::Start(fault.to_string()))?;
-    let node_config = plan::node_config(config, identity, founders).map_err(ServerError::Start)?;
+    let node_config = plan::node_config(config, &data_dir, identity, founders).map_err(ServerError::Start)?;
     let environment = Environment {
-        disk: EncodedDisk::over(config.disk(), encoding),
-        transport: transport.clone(),
         wal_segment_bytes: host.wal_segment_bytes(),
         executor: if config.worker_threads > 0 {
             Executor::with_spare_cores()
         } else {
             Executor::default()
         },
-        ..Environment::real(&node_config)
+        ..Environment::real(EncodedDisk::over(config.disk(), encoding), transport.clone())
     };
-    let node = match unless_stopped(host, Node::start_with(environment, node_config, options)).await {
+    let node = match unless_stopped(host, Node::start(environment, node_config)).await {
         Some(Ok(node)) => node,
         Some(Err(Fault::Removed)) => return Err(Fault::Removed.into()),
         Some(Err(fault)) => return Err(ServerError::Start(fault.to_string())),
@@ -211,8 +206,8 @@ async fn check_keys(config: &Config, encoding: &Encoding) -> Result<(), String> 
 }
 
 /// Reads the encryption keys off the runtime.
-async fn load_encoding(settings: &Settings) -> Result<Encoding, String> {
-    let storage = settings.later.storage.clone();
+async fn load_encoding(config: &Config) -> Result<Encoding, String> {
+    let storage = config.storage.clone();
     let loading =
         spawn_blocking(move || Ok::<_, String>(Encoding::new(storage.compresses, storage.keys.load()?)));
     let encoding = loading.await.map_err(|error| error.to_string())??;

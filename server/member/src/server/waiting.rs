@@ -7,13 +7,13 @@ use kelson_raft::node::Node;
 use super::gather::peers::PeerProbe;
 use super::plan;
 use super::prepare::RETRY_PAUSE;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::data::marks::Marks;
 use crate::frontend::http::wait::{PeerState, Reason, Wait};
 
 /// Returns a function that says why `node` does not serve clients yet.
-pub(super) fn of_node(settings: &Settings, node: &Node) -> impl Fn() -> Wait + Send + Sync + use<> {
-    let (node, enables_auth) = (node.clone(), settings.later.root_password_file.is_some());
+pub(super) fn of_node(config: &Config, node: &Node) -> impl Fn() -> Wait + Send + Sync + use<> {
+    let (node, enables_auth) = (node.clone(), config.root_password_file.is_some());
     move || {
         let (reason, finding) = match (node.status().leader, node.is_admitted(), node.is_empty()) {
             (0, false, true) => (
@@ -41,14 +41,13 @@ pub(super) fn of_node(settings: &Settings, node: &Node) -> impl Fn() -> Wait + S
 /// Resolves if `node` has started as a founder with `--self-heal`, and its peers turn out to run a cluster
 /// with other ids while it is still empty. They refuse its connections before any record of it is compared,
 /// so nothing else would tell it.
-pub(super) async fn superseded(settings: &Settings, node: &Node, transport: &dyn Transport) {
-    let config = &settings.config;
+pub(super) async fn superseded(config: &Config, node: &Node, transport: &dyn Transport) {
     if config.membership.self_heal
         && !config.cluster.joins_existing
         && node.is_empty()
-        && let Ok(initial) = plan::initial_cluster(settings).await
+        && let Ok(initial) = plan::initial_cluster(config).await
     {
-        let probe = PeerProbe::without_data(settings, &initial, &[]);
+        let probe = PeerProbe::without_data(config, &initial, &[]);
         // A record that is set already is from a start that crashed before it had discarded the directory.
         let mut is_superseded = Marks::of(config).is_cluster_known().unwrap_or(false);
         while !is_superseded && node.is_empty() {

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use kelson_raft::node::Node;
 use kelson_raft::offline::is_restored_between;
 
-use crate::config::Settings;
+use crate::config::Config;
 use crate::security::auth::startup;
 
 /// Election timeouts without a leader after which the member stops waiting. An election takes less than 2.
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Resolves once `node` has been without a leader for a while, and only if its data may be served before it
 /// has joined.
-pub(super) async fn may_serve(node: &Node, settings: &Settings) {
+pub(super) async fn may_serve(node: &Node, config: &Config) {
     let leaderless_min = LEADERLESS_MIN.max(LEADERLESS_TIMEOUTS * node.election_timeout());
     // Counted in checks, so that a pause of this process is not taken for time without a leader.
     let mut leaderless = Duration::ZERO;
@@ -35,8 +35,8 @@ pub(super) async fn may_serve(node: &Node, settings: &Settings) {
             _ => Duration::ZERO,
         };
     }
-    let lacks_auth = settings.later.root_password_file.is_some() && !node.reader().is_auth_enabled();
-    if lacks_auth || startup::is_needed(&settings.config) {
+    let lacks_auth = config.root_password_file.is_some() && !node.reader().is_auth_enabled();
+    if lacks_auth || startup::is_needed(config) {
         std::future::pending().await
     }
     // The applied state could admit clients that an acknowledged change has locked out.

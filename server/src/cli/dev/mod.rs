@@ -82,11 +82,14 @@ fn serve(
     has_witness: bool,
     replicas: usize,
 ) -> Result<(), Box<dyn Error>> {
-    logging::start(&LogSettings {
-        level,
-        format: LogFormat::Console,
-        ..LogSettings::default()
-    })?;
+    logging::start(
+        &LogSettings {
+            level,
+            format: LogFormat::Console,
+            ..LogSettings::default()
+        },
+        None,
+    )?;
     descriptors::start(0);
     Runtime::new()?.block_on(async {
         // Before the directory exists, so that no signal can leave it behind. A closed terminal sends SIGHUP.

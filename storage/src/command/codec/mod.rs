@@ -107,11 +107,6 @@ fn bytes_guessed(command: &Command) -> usize {
     }
 }
 
-/// Appends a command alone, for measuring its size or for a transport that adds the id itself.
-pub fn append_command(bytes: &mut BytesMut, command: &Command) {
-    put_command(bytes, command);
-}
-
 /// Reads the proposals of a batch one by one. Stops after the first error.
 pub fn decode_batch(batch: &Bytes) -> Proposals {
     Proposals {

@@ -363,11 +363,6 @@ impl Checkpointer {
         Ok(true)
     }
 
-    #[doc(hidden)]
-    pub fn bite_without_commit(&mut self) -> Result<bool, Fault> {
-        self.step_without_commit()
-    }
-
     /// Writes the captured changes in one transaction, with an fsync if `durable`.
     fn commit(&self, captured: &Captured, durable: bool, observe: &dyn Fn(StepEvent)) -> Result<(), Fault> {
         let deletes = !captured.batch.deletes.is_empty();

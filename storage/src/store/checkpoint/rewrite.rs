@@ -57,13 +57,11 @@ impl Checkpointer {
     }
 
     /// Whether a rewrite has created its copy. A rewrite that still checks the free space has not.
-    #[doc(hidden)]
     pub fn has_rewrite_copy(&self) -> bool {
         self.rewrite.as_ref().is_some_and(Rewrite::has_copy)
     }
 
     /// Whether the rewrite needs another step before the next [`Checkpointer::step`] to gain on the writes.
-    #[doc(hidden)]
     pub fn rewrite_lags(&self) -> bool {
         self.rewrite.as_ref().is_some_and(Rewrite::lags)
     }

@@ -32,7 +32,7 @@ fn receive(
     while let Some(frame) = writer.next_frame().unwrap() {
         reader.feed(frame).unwrap();
     }
-    let index = reader.finish_with_index().unwrap().1.map(IndexCollector::finish);
+    let index = reader.finish().unwrap().1.map(IndexCollector::finish);
     snapshot::install(&*disk, &received, database).unwrap();
     (Tables::open(disk.clone(), database, 0).unwrap(), index)
 }

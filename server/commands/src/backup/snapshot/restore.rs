@@ -14,7 +14,7 @@ use crate::common::flag::{Flag, KEYS, WRITE_OUT};
 use crate::common::output::CommandError;
 use crate::common::progress;
 use kelson_member::config::bootstrap::Bootstrap;
-use kelson_member::config::{self, Config, Ending};
+use kelson_member::config::{Config, Ending};
 use kelson_member::data::owner::follow_restored_member;
 use kelson_member::import::restore::Restore;
 
@@ -164,8 +164,8 @@ fn member_config(arguments: &Arguments) -> Result<Config, CommandError> {
     let no_environment = [];
     let no_default_host = || None;
     // An `Ending` is the reason why a server would not start with these flags.
-    match config::load(&flags, &no_environment, no_default_host) {
-        Ok(loaded) => Ok(loaded.config),
+    match Config::load(&flags, &no_environment, no_default_host) {
+        Ok((config, _)) => Ok(config),
         Err(Ending::Syntax(cause) | Ending::Invalid(cause)) => Err(CommandError::Syntax(cause)),
         Err(ending) => Err(CommandError::Syntax(format!("{ending:?}"))),
     }

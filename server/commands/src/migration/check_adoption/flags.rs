@@ -2,7 +2,7 @@
 //! that causes each mistake, and loads the rest again.
 
 use kelson_member::config::flags::{self, Support};
-use kelson_member::config::{self, Ending, Settings};
+use kelson_member::config::{self, Config, Ending};
 
 /// Most mistakes that are reported.
 const MISTAKES_MAX: usize = 32;
@@ -38,10 +38,7 @@ fn as_flag(text: &str) -> String {
 
 /// Returns the settings without the mistaken ones, and the mistakes. There are no settings if a mistake
 /// cannot be traced to a setting that may be removed.
-pub(super) fn check(
-    arguments: &[String],
-    environment: &[(String, String)],
-) -> (Option<Settings>, Vec<String>) {
+pub(super) fn check(arguments: &[String], environment: &[(String, String)]) -> (Option<Config>, Vec<String>) {
     let words = arguments
         .chunk_by(|flag, next| flag.starts_with('-') && !flag.contains('=') && !next.starts_with('-'));
     let variables = environment
@@ -54,7 +51,7 @@ pub(super) fn check(
     let mut mistakes = Vec::new();
     while mistakes.len() < MISTAKES_MAX {
         let mistake = match load(&items) {
-            Ok(settings) => return (Some(settings), mistakes),
+            Ok(config) => return (Some(config), mistakes),
             Err(Mistake(message)) => message,
         };
         let without = |place: usize| [&items[..place], &items[place + 1..]].concat();
@@ -81,7 +78,7 @@ pub(super) fn check(
 /// The message with which a member would refuse its settings.
 struct Mistake(String);
 
-fn load(items: &[Item]) -> Result<Settings, Mistake> {
+fn load(items: &[Item]) -> Result<Config, Mistake> {
     let mut arguments = Vec::new();
     let mut environment = Vec::new();
     for item in items.iter().cloned() {
@@ -90,8 +87,8 @@ fn load(items: &[Item]) -> Result<Settings, Mistake> {
             Item::Variable(name, value) => environment.push((name, value)),
         }
     }
-    match Settings::load(&arguments, &environment, config::default_route_address) {
-        Ok((settings, _)) => Ok(settings),
+    match Config::load(&arguments, &environment, config::default_route_address) {
+        Ok((config, _)) => Ok(config),
         Err(Ending::Syntax(cause) | Ending::Invalid(cause)) => Err(Mistake(cause)),
         Err(Ending::Shadowed { variable }) => Err(Mistake(format!("{variable} and its flag are both set"))),
         Err(Ending::Version | Ending::Help) => Err(Mistake("--version starts no member".to_owned())),
@@ -107,7 +104,7 @@ mod tests {
         let line = "--no-such x --data-dir /d --heartbeat-interval=soon --proxy on --name=a";
         let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let environment = [("ETCD_SNAPSHOT_COUNT".to_owned(), "many".to_owned())];
-        let (settings, mistakes) = check(&arguments, &environment);
+        let (config, mistakes) = check(&arguments, &environment);
         let expected = ["no-such", "heartbeat-interval", "ETCD_SNAPSHOT_COUNT", "--proxy"];
         assert_eq!(mistakes.len(), expected.len(), "{mistakes:?}");
         assert!(
@@ -117,12 +114,12 @@ mod tests {
                 .all(|(mistake, name)| mistake.contains(name)),
             "{mistakes:?}"
         );
-        assert_eq!(settings.unwrap().config.data_dir, std::path::Path::new("/d"));
+        assert_eq!(config.unwrap().data_dir, std::path::Path::new("/d"));
     }
 
     #[test]
     fn an_unreadable_file_leaves_no_settings() {
-        let (settings, mistakes) = check(&["--config-file=/no/such/file".to_owned()], &[]);
-        assert!(settings.is_none() && mistakes.len() == 1, "{mistakes:?}");
+        let (config, mistakes) = check(&["--config-file=/no/such/file".to_owned()], &[]);
+        assert!(config.is_none() && mistakes.len() == 1, "{mistakes:?}");
     }
 }

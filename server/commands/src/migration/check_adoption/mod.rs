@@ -25,9 +25,9 @@ use crate::common::output::{CommandError, print};
 use kelson_member::base::clock::wall_time;
 use kelson_member::base::key_text::printable;
 use kelson_member::base::runtime::Runtime;
+use kelson_member::config::Config;
 use kelson_member::config::flags::releases::Release;
 use kelson_member::config::tls_policy::Policy;
-use kelson_member::config::{Config, Settings};
 use kelson_member::import::adoption::{self, Source, V2_KEYS};
 use kelson_member::import::shadow_dir::ShadowDir;
 use kelson_member::security::auth::Authenticator;
@@ -175,28 +175,27 @@ fn render(findings: &Findings) -> String {
 }
 
 fn check(arguments: &[String], environment: &[(String, String)], compares_hashes: bool) -> Report {
-    let (settings, problems) = flags::check(arguments, environment);
+    let (config, problems) = flags::check(arguments, environment);
     let mut findings = vec![("flags", Some(problems))];
-    let Some(settings) = settings else {
+    let Some(config) = config else {
         findings.push(("certificates, data, members, hashes, free space", None));
         return Report {
             findings,
             ..Report::default()
         };
     };
-    let config = &settings.config;
     // Self-signed certificates are generated here, and not in etcd's directory.
     let scratch = tempfile::tempdir();
     let mut expiries = Vec::new();
     let (transport, problems) = match &scratch {
-        Ok(scratch) => certificates(config, scratch.path(), &mut expiries),
+        Ok(scratch) => certificates(&config, scratch.path(), &mut expiries),
         Err(error) => (
             None,
             vec![format!("cannot create a temporary directory: {error}")],
         ),
     };
     findings.push((CERTIFICATES, Some([problems, expiries.clone()].concat())));
-    let (source, problems) = data(&settings);
+    let (source, problems) = data(&config);
     findings.push(("data", Some(problems)));
     let source = source.as_ref();
     let survey = source
@@ -209,8 +208,8 @@ fn check(arguments: &[String], environment: &[(String, String)], compares_hashes
             .as_ref()
             .map(|survey| survey.difference.clone().into_iter().collect()),
     ));
-    findings.push(("free space", source.map(|source| space(&settings, source))));
-    if let Some(path) = &settings.later.shadow_dir {
+    findings.push(("free space", source.map(|source| space(&config, source))));
+    if let Some(path) = &config.shadow_dir {
         findings.push((
             "shadow",
             source.map(|source| shadow_problem(path, source).into_iter().collect()),
@@ -272,9 +271,8 @@ fn certificates(
 }
 
 /// Reads etcd's files. Returns them if they are readable, and the problems.
-fn data(settings: &Settings) -> (Option<Source>, Vec<String>) {
-    let config = &settings.config;
-    if let Some(refusal) = gather::refusal_before_claim(settings) {
+fn data(config: &Config) -> (Option<Source>, Vec<String>) {
+    if let Some(refusal) = gather::refusal_before_claim(config) {
         return (None, vec![refusal]);
     }
     let (database, wal) = adoption::etcd_paths(config);
@@ -322,13 +320,12 @@ fn survey(source: &Source, transport: &PeerTransport, compares_hashes: bool) -> 
 }
 
 /// Returns a problem for each directory that lacks the free space for an adoption.
-fn space(settings: &Settings, source: &Source) -> Vec<String> {
-    let config = &settings.config;
+fn space(config: &Config, source: &Source) -> Vec<String> {
     let device = |path: &Path| path.metadata().ok().map(|file| file.dev());
     // A shadow's copy on the same file system is renamed into place, so it needs no further space.
     let is_renamed =
         |path: &Path| device(path) == device(&config.data_dir) && shadow_problem(path, source).is_none();
-    let copy_bytes = match settings.later.shadow_dir.as_deref().is_some_and(is_renamed) {
+    let copy_bytes = match config.shadow_dir.as_deref().is_some_and(is_renamed) {
         true => 0,
         false => source.database.bytes(),
     };

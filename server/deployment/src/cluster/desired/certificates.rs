@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow};
 
 use kelson_member::config::tls::{KeyPairFiles, Security, TlsSettings};
-use kelson_member::security::tls::{Acceptor, Policy};
+use kelson_member::config::tls_policy::Policy;
+use kelson_member::security::tls::Acceptor;
 
 /// The name of a file in a member's directory, and its contents.
 type NamedFile<'a> = (&'a String, &'a Vec<u8>);

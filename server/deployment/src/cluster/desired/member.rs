@@ -17,7 +17,7 @@ use crate::setup::settings::{self, Files, Sources, Unit, delivered_path};
 use crate::setup::trust_log::{self, Log};
 use crate::setup::{clients, data_keys};
 use kelson_member::base::encryption::KeySource;
-use kelson_member::config::Settings;
+use kelson_member::config::Config;
 use kelson_member::config::diagnostics::Note;
 use kelson_member::config::flags::{self, quantity, suggest};
 use kelson_member::config::urls::Url;
@@ -123,7 +123,7 @@ impl DesiredMember {
         if !location.is_removed {
             let delivered_file = |path: &Path| files.get_key_value(&delivered_path(path)?);
             certificates::check(
-                &settings.config.security,
+                &settings.security,
                 &delivered_file,
                 &directory.show(&location.path),
             )?;
@@ -192,11 +192,7 @@ impl DesiredMember {
     }
 
     /// `address` is the one for ssh; by default the host of the peer URL.
-    fn of(
-        address: Option<&str>,
-        Settings { config, later, .. }: &Settings,
-        sources: &Sources<'_>,
-    ) -> anyhow::Result<Self> {
+    fn of(address: Option<&str>, config: &Config, sources: &Sources<'_>) -> anyhow::Result<Self> {
         let peer_url = config
             .cluster
             .advertise_peer_urls
@@ -244,7 +240,7 @@ impl DesiredMember {
         let is_witness = flattened
             .get("ETCD_WITNESS")
             .is_some_and(|value| quantity::boolean(value) == Ok(true));
-        let key_path = match &later.storage.keys {
+        let key_path = match &config.storage.keys {
             KeySource::File(path) => Some(path.clone()),
             KeySource::None | KeySource::Command(_) => None,
         };
@@ -281,7 +277,7 @@ impl DesiredMember {
         Ok(Self {
             name: config.name.clone(),
             address,
-            role: if later.has_replica_flag {
+            role: if config.has_replica_flag {
                 Role::Replica
             } else if is_witness {
                 Role::Witness
@@ -308,7 +304,7 @@ impl DesiredMember {
                 .transpose()?
                 .unwrap_or_default(),
             bootstraps: !config.cluster.joins_existing,
-            has_instance: later
+            has_instance: config
                 .self_add
                 .as_ref()
                 .is_some_and(|self_add| !self_add.instance.is_empty()),
@@ -343,7 +339,7 @@ pub(crate) fn checked_address(address: &str) -> anyhow::Result<String> {
 }
 
 /// Loads the settings as the member will, and refuses the likely mistakes that it would accept.
-fn validate(sources: &Sources<'_>) -> anyhow::Result<Settings> {
+fn validate(sources: &Sources<'_>) -> anyhow::Result<Config> {
     let (settings, notes) = sources.load()?;
     // A member only warns of a mistyped variable, so all members would restart without the intended change.
     if let Some(Note::VariableUnknown { name }) = notes
@@ -353,7 +349,7 @@ fn validate(sources: &Sources<'_>) -> anyhow::Result<Settings> {
         bail!(unknown_variable(name));
     }
     // With this setting, each member that restarts would split off as a cluster of its own.
-    match settings.config.membership.force_new_cluster {
+    match settings.membership.force_new_cluster {
         true => Err(anyhow!(
             "remove ETCD_FORCE_NEW_CLUSTER; 'kelson cluster recover' sets it for one start"
         )),

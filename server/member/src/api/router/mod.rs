@@ -63,10 +63,6 @@ pub struct Router {
     context: Arc<ServiceContext>,
 }
 
-/// The name of [`Router`] in release 0.1.0.
-#[doc(hidden)]
-pub type Front = Router;
-
 impl Router {
     /// Creates a router whose handlers use `context`.
     pub fn new(context: Arc<ServiceContext>) -> Self {

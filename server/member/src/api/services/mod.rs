@@ -32,11 +32,5 @@ mod write_queue;
 
 pub use self::context::{Limits, ServiceContext};
 
-// Paths of release 0.1.0.
-#[doc(hidden)]
-pub use self::{concurrency::election, concurrency::lock, metrics as request_meters};
-#[doc(hidden)]
-pub use crate::{api::router as front, rpc::grpc};
-
 /// Bytes that a client message may have beyond `max_request_bytes`. Source: etcd's `grpcOverheadBytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;

@@ -33,7 +33,7 @@ use super::stream::{SnapshotError, SnapshotStream};
 use crate::base::blocking::spawn_blocking;
 use crate::base::clock::wall_time;
 use crate::base::envelope::{Packer, Recipients};
-use crate::config::{AutoBackup, Settings};
+use crate::config::{AutoBackup, Config};
 
 /// Longest pause after a failed backup. Each attempt reads the whole database.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -80,15 +80,15 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Returns the schedule that `settings` asks for, if any. Corruption of the member's own database is
+    /// Returns the schedule that `config` asks for, if any. Corruption of the member's own database is
     /// reported to `faults`.
     pub(crate) fn new(
-        settings: &Settings,
+        config: &Config,
         node: Node,
         metrics: Arc<BackupMetrics>,
         faults: mpsc::UnboundedSender<Fault>,
     ) -> Option<Self> {
-        let (config, recipients) = (&settings.config, settings.later.archive.recipients.clone());
+        let recipients = config.archive.recipients.clone();
         let settings = config.auto_backup.clone()?;
         metrics
             .interval_seconds

@@ -81,10 +81,6 @@ pub enum Support {
     NotServed,
 }
 
-// The name in release 0.1.0. Not a type alias, so that variants can be imported through it.
-#[doc(hidden)]
-pub use self::Support as Standing;
-
 /// One flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {

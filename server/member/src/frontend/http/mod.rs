@@ -36,12 +36,6 @@ use crate::frontend::metrics::Services;
 use crate::security::auth::policy;
 use crate::security::tls::Certificates;
 
-// Paths of release 0.1.0.
-#[doc(hidden)]
-pub use crate::frontend::metrics;
-#[doc(hidden)]
-pub use crate::frontend::net::{connection, listener, stream};
-
 /// An answer with its whole body.
 pub type Reply = Response<Full<Bytes>>;
 

@@ -50,21 +50,21 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn of(settings: &config::Settings) -> Self {
+    pub(super) fn of(config: &config::Config) -> Self {
         let flawed = |flaw: &Flaw| report::FlawedRule {
             rule: Some(flaw.rule.clone()),
             cause: flaw.cause.clone(),
         };
         Self {
-            listeners: listeners(&settings.config),
-            advertised_peer_urls: (settings.config.cluster.advertise_peer_urls.iter())
+            listeners: listeners(config),
+            advertised_peer_urls: (config.cluster.advertise_peer_urls.iter())
                 .map(Url::to_string)
                 .collect(),
-            unsafe_no_fsync: settings.config.unsafe_no_fsync,
-            is_throwaway: settings.later.is_throwaway,
-            max_learners: settings.config.membership.max_learners,
-            compacts_near_quota: settings.later.quotas.compacts_near_quota,
-            flawed_rules: settings.later.quotas.flawed_rules.iter().map(flawed).collect(),
+            unsafe_no_fsync: config.unsafe_no_fsync,
+            is_throwaway: config.is_throwaway,
+            max_learners: config.membership.max_learners,
+            compacts_near_quota: config.quotas.compacts_near_quota,
+            flawed_rules: config.quotas.flawed_rules.iter().map(flawed).collect(),
         }
     }
 }

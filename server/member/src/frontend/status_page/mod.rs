@@ -38,7 +38,7 @@ use self::history::History;
 use self::report::{Failure, Login, Session};
 use crate::api::router::Router;
 use crate::base::key_text;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::frontend::http::query::Query;
 use crate::frontend::http::{Reply, not_found, reply};
 use crate::rpc::errors::{ClientError, Code};
@@ -138,7 +138,7 @@ impl StatusPage {
     pub(crate) fn start(
         router: Router,
         certificates: Certificates,
-        settings: &Settings,
+        settings: &Config,
     ) -> (Self, impl Future<Output = ()> + use<>) {
         let history = Arc::new(History::new());
         let sampling = history.clone().sample(router.context().clone());

@@ -37,7 +37,7 @@ pub use self::source::Source;
 use self::swap::Swap;
 use super::unusable;
 use crate::base::blocking::spawn_blocking;
-use crate::config::{Config, Settings};
+use crate::config::Config;
 use crate::data::data_dir;
 use crate::lease::minimum_ttl;
 
@@ -66,11 +66,10 @@ pub(crate) fn finish(config: &Config) -> Result<(), Fault> {
 /// Converts etcd's data directory, which can take until all other members run Kelson too. It may be
 /// cancelled at any time if the process then exits.
 pub(crate) async fn adopt(
-    settings: &Settings,
+    config: &Config,
     transport: &dyn Transport,
     on_wait: OnWait<'_>,
 ) -> Result<(), Fault> {
-    let config = &settings.config;
     let (database, wal) = etcd_paths(config);
     if !config.membership.force_new_cluster {
         kelson_raft::offline::forced_mark(Arc::new(config.disk()), &config.data_dir).remove()?;
@@ -98,7 +97,7 @@ pub(crate) async fn adopt(
         _lock: swap.staging.lock()?,
         source,
         swap,
-        shadow_dir: settings.later.shadow_dir.clone(),
+        shadow_dir: config.shadow_dir.clone(),
         lease_ttl_min: minimum_ttl(config.cluster.election_timeout),
     });
     let own = conversion.clone();

@@ -86,12 +86,7 @@ pub(super) async fn with_peers(
         let listener = transport.listen(&address).await;
         let listener = listener.map_err(|error| Fault::io("listen tcp", Path::new(&address), error))?;
         let respond = |after| own.respond(after);
-        responders.push(exchange::respond_comparing(
-            listener,
-            &own.reply,
-            own.timeout,
-            respond,
-        ));
+        responders.push(exchange::respond(listener, &own.reply, own.timeout, respond));
     }
     let responding = async {
         join_all(responders).await;

@@ -4,8 +4,8 @@
 use bytes::{Buf, Bytes};
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::command::AlarmKind;
+use kelson_storage::member::MemberRecord;
 use kelson_storage::mvcc::range::RangeResult;
-use kelson_storage::store::MemberRecord;
 use kelson_storage::store::outcome::{Applied, Deleted, TxnApplied, TxnOpApplied};
 
 use crate::rpc::errors::{ClientError, Code};

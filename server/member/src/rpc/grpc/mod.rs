@@ -15,10 +15,6 @@ pub(crate) mod timeout;
 
 pub(crate) use self::ending::end_with;
 
-// Paths of release 0.1.0.
-#[doc(hidden)]
-pub use self::{decode as inbound, encode as outbound, metrics as meter};
-
 /// Bytes before each message: one flag, four of length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use super::new_token_key;
 use super::passwords::hash_password;
 use crate::base::secret;
-use crate::config::Settings;
+use crate::config::Config;
 
 const FLAG: &str = "auth-root-password-file";
 
@@ -39,8 +39,8 @@ enum Progress {
 impl RootPassword {
     /// Reads and hashes the password, which blocks; `None` without the flag. A byte order mark and a final
     /// line break are not part of it.
-    pub(crate) fn read(settings: &Settings) -> Result<Option<Self>, String> {
-        let Some(path) = &settings.later.root_password_file else {
+    pub(crate) fn read(config: &Config) -> Result<Option<Self>, String> {
+        let Some(path) = &config.root_password_file else {
             return Ok(None);
         };
         let failed = |why: &str| secret::unusable(FLAG, path, why);
@@ -50,7 +50,7 @@ impl RootPassword {
         if password.is_empty() {
             return Err(failed("it is empty"));
         }
-        let hash = hash_password(password, settings.config.auth.bcrypt_cost);
+        let hash = hash_password(password, config.auth.bcrypt_cost);
         Ok(Some(Self {
             hash: hash.map_err(|error| failed(&error.to_string()))?,
             refusal: password

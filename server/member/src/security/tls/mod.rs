@@ -30,7 +30,6 @@ mod revocation;
 mod san;
 mod self_signed;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod testing;
 mod trust;
 mod verifiers;
@@ -60,8 +59,7 @@ pub use self::self_signed::self_signed;
 use self::verifiers::ClientVerifier;
 pub use self::wording::wrong_dates_in;
 use crate::config::tls::TlsSettings;
-#[doc(hidden)]
-pub use crate::config::tls_policy::Policy;
+use crate::config::tls_policy::Policy;
 
 /// Time for a client to finish its handshake. Source: etcd's `handshakeTimeout`.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

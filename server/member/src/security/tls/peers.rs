@@ -261,11 +261,7 @@ impl Transport for PeerTransport {
 struct ClearListener(PeerListener);
 
 impl Listener for ClearListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Halves>> {
-        Box::pin(async move { Ok(self.accept_with_source().await?.0) })
-    }
-
-    fn accept_with_source(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
         Box::pin(async move {
             let connection = self.0.accept().await;
             let (reader, writer) = halves(connection.stream);
@@ -291,11 +287,7 @@ struct Secured {
 }
 
 impl Listener for SecureListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Halves>> {
-        Box::pin(async move { Ok(self.accept_with_source().await?.0) })
-    }
-
-    fn accept_with_source(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
         Box::pin(async move {
             loop {
                 tokio::select! {

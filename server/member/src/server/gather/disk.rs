@@ -10,7 +10,7 @@ use kelson_raft::offline::{self, Records};
 use kelson_storage::error::Fault;
 use kelson_storage::mutant;
 
-use crate::config::{Config, Settings};
+use crate::config::Config;
 use crate::data::data_dir::{DataDir, is_bbolt};
 use crate::data::marks::Marks;
 use crate::import::{adoption, restore};
@@ -47,20 +47,19 @@ pub(in crate::server) fn before_claim(config: &Config) -> Option<Disk> {
 }
 
 /// Returns the facts of a claimed directory.
-pub(in crate::server) fn claimed(settings: &Settings, data_dir: &DataDir) -> Result<Disk, Fault> {
-    let (config, marks) = (&settings.config, Marks::of(&settings.config));
+pub(in crate::server) fn claimed(config: &Config, data_dir: &DataDir) -> Result<Disk, Fault> {
+    let marks = Marks::of(config);
     let is_used = data_dir.recorded().is_some_and(|recorded| recorded.started);
     let cluster = match adoption::has_kept_files(config) {
         true => Evidence::Adopted,
         false if marks.is_cluster_known()? => Evidence::Reported,
         false => Evidence::None,
     };
-    let instance = settings
-        .later
+    let instance = config
         .self_add
         .as_ref()
         .map(|self_add| marks.has_instance(&self_add.instance));
-    let token = match (&settings.later.restored, marks.token()?) {
+    let token = match (&config.restored, marks.token()?) {
         (None, _) => Token::UsedOrAbsent,
         (Some(given), Some(seen)) if *given == seen.value && seen.has_resumed => Token::UsedOrAbsent,
         (Some(given), Some(seen)) if *given == seen.value => Token::Recorded,
@@ -68,7 +67,7 @@ pub(in crate::server) fn claimed(settings: &Settings, data_dir: &DataDir) -> Res
     };
     Ok(Disk {
         data: if is_used { Data::Used } else { Data::None },
-        mark: if is_used { mark(settings)? } else { None },
+        mark: if is_used { mark(config)? } else { None },
         // Mutant: a waiting member bootstraps a cluster when its peer stops responding.
         cluster: if mutant!("waiter-bootstraps") {
             Evidence::None
@@ -84,8 +83,8 @@ pub(in crate::server) fn claimed(settings: &Settings, data_dir: &DataDir) -> Res
 /// Whether this start respects a recorded removal without asking the peers. That is so only with
 /// `--self-add-instance`, and without `--force-new-cluster`. Any other start contacts its peers, and may make
 /// the directory a member again.
-fn obeys_removal(settings: &Settings) -> bool {
-    let flags = super::flags(settings);
+fn obeys_removal(config: &Config) -> bool {
+    let flags = super::flags(config);
     flags.has_instance && !flags.forces
 }
 
@@ -96,10 +95,9 @@ pub(in crate::server) fn records(config: &Config) -> Records {
 }
 
 /// Returns the problem that an earlier run recorded in the directory, if there is one.
-fn mark(settings: &Settings) -> Result<Option<Mark>, Fault> {
-    let config = &settings.config;
+fn mark(config: &Config) -> Result<Option<Mark>, Fault> {
     let (disk, member) = (Arc::new(config.disk()), config.data_dir.join("member"));
-    if obeys_removal(settings) && Marks::of(config).is_removed()? {
+    if obeys_removal(config) && Marks::of(config).is_removed()? {
         return Ok(Some(Mark::Removed));
     }
     match offline::refuse_outvoted(disk.clone(), &config.data_dir) {

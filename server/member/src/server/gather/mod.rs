@@ -7,18 +7,16 @@ pub(super) mod peers;
 use std::time::Duration;
 
 use super::decision::{Facts, Flags, Outcome, decide};
-use crate::config::{Settings, urls};
+use crate::config::{Config, urls};
 
 /// Returns the flags that matter to the decision.
-pub(super) fn flags(settings: &Settings) -> Flags {
-    let config = &settings.config;
+pub(super) fn flags(config: &Config) -> Flags {
     Flags {
         joins_existing: config.cluster.joins_existing,
         self_heal: config.membership.self_heal,
-        self_add: settings.later.self_add.is_some(),
-        has_instance: (settings.later.self_add.as_ref())
-            .is_some_and(|self_add| !self_add.instance.is_empty()),
-        replica: settings.later.has_replica_flag,
+        self_add: config.self_add.is_some(),
+        has_instance: (config.self_add.as_ref()).is_some_and(|self_add| !self_add.instance.is_empty()),
+        replica: config.has_replica_flag,
         forces: config.membership.force_new_cluster,
         has_separate_wal: (config.wal_dir.as_ref())
             .is_some_and(|wal| !wal.starts_with(config.data_dir.join("member"))),
@@ -29,10 +27,10 @@ pub(super) fn flags(settings: &Settings) -> Flags {
 
 /// Returns why a start would fail before it has claimed the directory or asked a peer. It changes nothing,
 /// and blocks.
-pub fn refusal_before_claim(settings: &Settings) -> Option<String> {
+pub fn refusal_before_claim(config: &Config) -> Option<String> {
     let facts = Facts {
-        disk: disk::before_claim(&settings.config)?,
-        flags: flags(settings),
+        disk: disk::before_claim(config)?,
+        flags: flags(config),
         peers: None,
         waited: Duration::ZERO,
     };

@@ -8,14 +8,14 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer::{ClusterMember, ClusterReply};
 use kelson_raft::import::exchange;
-use kelson_raft::membership::join::{Description, describe_member, is_offer_to_found};
+use kelson_raft::membership::join::{Description, describe, is_offer_to_found};
 use kelson_raft::network::transport::Transport;
 use tokio_util::sync::CancellationToken;
 
 use crate::base::blocking::spawn_blocking;
+use crate::config::Config;
 use crate::config::bootstrap::Bootstrap;
 use crate::config::urls::{Url, same_endpoints};
-use crate::config::{Config, Settings};
 use crate::data::data_dir::Identity;
 use crate::import::adoption::etcd_peer;
 use crate::server::decision::{Listing, Peer, PeerState, Peers, View};
@@ -51,7 +51,7 @@ pub(in crate::server) fn request_timeout(config: &Config) -> Duration {
 impl PeerProbe {
     /// Returns the probe of a member without data. It also asks `former_peers`.
     pub(in crate::server) fn without_data(
-        settings: &Settings,
+        config: &Config,
         initial: &Bootstrap,
         former_peers: &[String],
     ) -> Self {
@@ -70,26 +70,25 @@ impl PeerProbe {
             peer_urls: urls_where(true),
             listed: initial.members.len(),
             needs_one_quorum: true,
-            ..Self::new(settings, own, urls_where(false), former_peers.to_vec())
+            ..Self::new(config, own, urls_where(false), former_peers.to_vec())
         };
         // A member that bootstraps uses a short timeout, because the other hosts are often still down. That
         // is safe, since its node checks each peer again when it connects.
-        if !super::flags(settings).joins() {
-            probe.timeout = settings.config.cluster.election_timeout + Duration::from_secs(1);
+        if !super::flags(config).joins() {
+            probe.timeout = config.cluster.election_timeout + Duration::from_secs(1);
         }
         probe
     }
 
     /// Returns the probe of the member `own`, whose data directory has recorded the peer `urls`. The URLs in
     /// `--initial-cluster` are tried too, because they may be newer.
-    pub(in crate::server) fn with_data(settings: &Settings, own: Identity, urls: Vec<String>) -> Self {
-        let listed = settings.config.cluster.initial_cluster.split(',');
+    pub(in crate::server) fn with_data(config: &Config, own: Identity, urls: Vec<String>) -> Self {
+        let listed = config.cluster.initial_cluster.split(',');
         let seeds = listed.filter_map(|entry| Some(entry.split_once('=')?.1.trim().to_owned()));
-        Self::new(settings, own, urls, seeds.collect())
+        Self::new(config, own, urls, seeds.collect())
     }
 
-    fn new(settings: &Settings, own: Identity, urls: Vec<String>, mut seeds: Vec<String>) -> Self {
-        let config = &settings.config;
+    fn new(config: &Config, own: Identity, urls: Vec<String>, mut seeds: Vec<String>) -> Self {
         let peer_urls: Vec<String> = config
             .cluster
             .advertise_peer_urls
@@ -97,8 +96,7 @@ impl PeerProbe {
             .map(Url::to_string)
             .collect();
         seeds.extend(
-            settings
-                .later
+            config
                 .self_add
                 .iter()
                 .flat_map(|self_add| &self_add.seeds)
@@ -115,8 +113,8 @@ impl PeerProbe {
             urls,
             seeds,
             self_heal: config.membership.self_heal,
-            self_add: settings.later.self_add.is_some(),
-            token: settings.later.restored.clone(),
+            self_add: config.self_add.is_some(),
+            token: config.restored.clone(),
             needs_one_quorum: false,
             timeout: request_timeout(config),
         }
@@ -204,7 +202,7 @@ impl PeerProbe {
     }
 
     async fn kelson_at(&self, transport: &dyn Transport, url: &str) -> io::Result<PeerState> {
-        let description = match describe_member(transport, url).await {
+        let description = match describe(transport, url).await {
             Ok(description) => description,
             // A member that has not converted etcd's data yet closes the connection on that request. It
             // responds only to the request of the adoption protocol.
@@ -318,7 +316,7 @@ mod tests {
     #[test]
     fn a_member_finds_itself_by_url_by_address_or_by_name() {
         let flags = ["--name=b", "--initial-advertise-peer-urls=http://127.0.0.1:2"].map(str::to_owned);
-        let settings = Settings::load(&flags, &[], || None).unwrap().0;
+        let config = Config::load(&flags, &[], || None).unwrap().0;
         let own = Identity {
             member_id: 2,
             cluster_id: 9,
@@ -334,7 +332,7 @@ mod tests {
             let probe = PeerProbe {
                 self_heal,
                 self_add,
-                ..PeerProbe::new(&settings, own, Vec::new(), Vec::new())
+                ..PeerProbe::new(&config, own, Vec::new(), Vec::new())
             };
             let member = ClusterMember {
                 id: 5,

@@ -4,7 +4,6 @@
 mod changes;
 mod login;
 mod queries;
-mod released;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +11,6 @@ use std::time::Duration;
 pub use self::changes::*;
 pub use self::login::authenticate;
 pub use self::queries::*;
-#[doc(hidden)]
-pub use self::released::{is_method, not_offered};
 use super::ServiceContext;
 
 /// Keeps the token clocks and the grace periods of retired keys current, for as long as the member serves.
