@@ -276,7 +276,7 @@ def test_a_restore_on_new_machines(lab):
         host.power_off()
     site.fails("kelson cluster apply . --yes", "the state of the cluster is unknown")
     restore = "kelson cluster restore . ~/backup.db --yes --without m1,m2"
-    site.refuses(restore, "#restore-on-new-machines")
+    site.refuses(restore, "#restore-on-new-hosts")
     for host in new:
         site.run(f"kelson certs member . {host.name}={host.address}")
     site.run(restore)

@@ -130,7 +130,7 @@ def test_machines_that_the_playbook_has_rebuilt_join_again(lab):
     pid = m1.member_pid()
     for command in (LEAVE, layout.adopt):
         layout.fails(command, "m3: its etcd was not part of the migration")
-    layout.fails("kelson cluster recover prod --yes", "a-machine-is-rebuilt")
+    layout.fails("kelson cluster recover prod --yes", "rebuilt-host.md")
     assert m1.member_pid() == pid
     for host in (m2, m3):
         host.run(f"systemctl stop etcd; mv {layout.data_dir}/member /srv")
@@ -248,7 +248,7 @@ def test_the_way_back_spares_a_cluster_that_serves_and_rescues_one_that_does_not
         host.run("systemctl stop etcd")
     for command in ("recover prod", "restore prod prod/before-kelson.db"):
         layout.fails(f"kelson cluster {command} --yes", "'kelson cluster leave prod' is unfinished")
-    layout.fails(LEAVE, "a-member-stays-behind")
+    layout.fails(LEAVE, "member-left-behind.md")
     layout.serves("etcd", m1, m2)
 
     layout.run(f"kelson member remove m3; until kelson member add m3 --peer-urls {layout.url(m3, 2380)}; do sleep 1; done")
@@ -268,7 +268,7 @@ def test_the_last_machine_of_an_interrupted_way_back_has_the_data(lab):
     layout.interrupt(LEAVE, "==> Start etcd")
     for host in (m2, m3):
         host.power_off()
-    layout.fails(LEAVE, "a-machine-is-lost")
+    layout.fails(LEAVE, "lost-host.md")
     layout.run("rm prod/unfinished.json")
     layout.fails("kelson cluster recover prod --without m2,m3 --yes", "docs/migration.md")
     m1.run("echo ETCD_FORCE_NEW_CLUSTER=true >> /etc/etcd.env; rm -f /etc/systemd/system/etcd.service.d/kelson.conf; systemctl restart etcd")

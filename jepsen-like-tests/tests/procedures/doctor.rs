@@ -46,7 +46,7 @@ fn harms(finding: &Value, serving: &[String]) -> bool {
         .is_none_or(|id| serving.iter().any(|serving| serving == id));
     let remedy = finding["remedy"].as_str().unwrap_or_default();
     (is_drastic && aims_at_quorum)
-        || remedy.contains("the-quorum-is-lost")
+        || remedy.contains("lost-quorum.md")
         || remedy.contains("--force-new-cluster")
 }
 

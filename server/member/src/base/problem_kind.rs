@@ -71,7 +71,7 @@ problem_kinds! {
         "Check the device and the kernel log, and replace the member if the disk does not recover."
     );
     MissingFile: "missing_file", Critical, Reported(
-        "Do not stop the member before you have a snapshot; see docs/recovery.md#files-were-deleted."
+        "Do not stop the member before you have a snapshot; see docs/recovery/deleted-files.md."
     );
     SlowDisk: "slow_disk", Fault, Reported(
         "Stop other I/O on it, or move the member to a faster disk."
@@ -144,7 +144,7 @@ problem_kinds! {
 
 /// The doctor's remedy for a NOSPACE alarm that the quota has raised. It replaces that of
 /// [`ProblemKind::Alarm`].
-pub const QUOTA_ALARM_REMEDY: &str = "Delete keys and compact; see docs/recovery.md#the-quota-is-used-up. \
+pub const QUOTA_ALARM_REMEDY: &str = "Delete keys and compact; see docs/recovery/quota.md. \
     With --compact-near-quota, the leader discards history by itself.";
 
 /// The remedy for a bucket that protects expired files of the archive. It replaces that of

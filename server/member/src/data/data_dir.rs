@@ -524,7 +524,7 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
         )),
         None if has_log && !has_database && !wal.starts_with(member) => Err(format!(
             "--wal-dir {} has a write-ahead log, but {} has no data; check --data-dir and that its disk is mounted. If this member is \
-             being replaced, move the files of the old log out of --wal-dir too: see docs/recovery.md#replace-a-member",
+             being replaced, move the files of the old log out of --wal-dir too: see docs/recovery/replace-member.md",
             wal.display(),
             member.display()
         )),
@@ -561,9 +561,7 @@ mod tests {
 
     fn config(directory: &Path) -> Config {
         let arguments = ["--name", "m", "--data-dir", directory.to_str().expect("text")].map(str::to_owned);
-        Config::load(&arguments, &[], || None::<IpAddr>)
-            .expect("valid")
-            .0
+        Config::load(&arguments, &[], || None::<IpAddr>).expect("valid").0
     }
 
     fn refusal(directory: &Path) -> String {

@@ -97,7 +97,6 @@ pub enum ServerError {
     TaskPanicked,
 }
 
-
 /// Runs a member until a signal stops it or it fails. It logs any failure, and returns the process's exit
 /// code.
 pub async fn run(config: Config) -> ExitCode {
@@ -281,10 +280,7 @@ impl Server {
             &mut vital,
         );
         context.set_response_memory_bytes(config.response_memory_bytes);
-        context
-            .shared
-            .fairness
-            .set_enabled(config.fairness);
+        context.shared.fairness.set_enabled(config.fairness);
         (context.shared.failover).set_enabled(config.client_failover);
         (context.shared.failover).set_moves_all_watches(config.fails_over_all_watches);
         (context.node).report_client_failover(config.fails_over_all_watches);
@@ -581,7 +577,7 @@ impl Server {
             error!(
                 path = %path.display(),
                 "stopping although a file of this member is missing; the data directory is incomplete without it; see \
-                 docs/recovery.md#files-were-deleted"
+                 docs/recovery/deleted-files.md"
             );
         }
         if !node.shutdown_unless_stalled(NODE_STOP_TIMEOUT).await {

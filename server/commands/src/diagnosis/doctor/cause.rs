@@ -88,7 +88,7 @@ impl Cause {
             ),
             Self::Refused => (
                 "the connection is refused",
-                "Start it, and check its log and its peer URL. If it is lost for good, see docs/recovery.md#replace-a-member.",
+                "Start it, and check its log and its peer URL. If it is lost for good, see docs/recovery/replace-member.md.",
             ),
             Self::Closed => (
                 "the connection is closed without a response",
@@ -101,12 +101,12 @@ impl Cause {
             ),
             Self::Silence => (
                 "there is no response",
-                "Check its machine, its process and the network. If it is lost for good, see docs/recovery.md#replace-a-member.",
+                "Check its machine, its process and the network. If it is lost for good, see docs/recovery/replace-member.md.",
             ),
             Self::Unknown if is_running => ("the connection fails", "See the logs of both ends."),
             Self::Unknown => (
                 "the connection fails",
-                "Start it, and check its log and its peer URL. If it is lost for good, see docs/recovery.md#replace-a-member.",
+                "Start it, and check its log and its peer URL. If it is lost for good, see docs/recovery/replace-member.md.",
             ),
         }
     }

@@ -99,12 +99,12 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
     let (cause, mut remedy) = wait.explain();
     if has_quorum && wait.assumes_lost_quorum() {
         remedy = "A quorum serves without this member, so leave the others as they are. Check its --initial-cluster, its data \
-                  directory and its links. If it is of an earlier cluster, see docs/recovery.md#replace-a-member.";
+                  directory and its links. If it is of an earlier cluster, see docs/recovery/replace-member.md.";
     } else if has_quorum && wait.is_adopting() {
         // In a healthy migration from etcd, the last member to convert its files is in this state too, but
         // needs only time.
         remedy = "A quorum serves without this member, so leave the others as they are. If its log keeps repeating \"waiting for a \
-                  member\", as after `kelson leave` on this member alone, replace it: see docs/recovery.md#replace-a-member. \
+                  member\", as after `kelson leave` on this member alone, replace it: see docs/recovery/replace-member.md. \
                   Otherwise let it finish its conversion.";
     }
     let peers = wait

@@ -99,7 +99,7 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
         problems.retain(|finding| finding.check != "unable_to_serve");
         let text = "The cluster has no leader, and serves no writes or linearizable reads.".to_owned();
         let remedy = "Start the members that are down, and check the peer ports between them. No member can be replaced \
-                      meanwhile: if half or more are lost for good, see docs/recovery.md#the-quorum-is-lost.";
+                      meanwhile: if half or more are lost for good, see docs/recovery/lost-quorum.md.";
         findings.insert(
             0,
             Finding::new(Fault, ProblemKind::NoLeader.name(), None, text, remedy),

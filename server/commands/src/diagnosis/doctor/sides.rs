@@ -154,7 +154,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
 
 /// The remedy for a member that does not belong to the quorum that serves.
 const REPLACE_ODD_MEMBER: &str = "Leave the members that serve as they are. Stop this one, set its data aside, and replace it: see \
-                                  docs/recovery.md#replace-a-member.";
+                                  docs/recovery/replace-member.md.";
 
 /// Returns the finding that the member of `report` runs on the data of another cluster than the `serving`
 /// one, which expects a member at its peer URL.

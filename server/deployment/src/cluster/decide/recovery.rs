@@ -115,7 +115,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     {
         // The recovery would stop that process, and the kernel would then free the deleted files.
         Some(format!(
-            "the files of {} were deleted, and its process may hold the last copy of the data; see docs/recovery.md#files-were-deleted",
+            "the files of {} were deleted, and its process may hold the last copy of the data; see docs/recovery/deleted-files.md",
             reachable.machine.name
         ))
     } else if surviving_voters.len() >= quorum {
@@ -140,12 +140,10 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             .reachable()
             .any(|reachable| reachable.host.data == Data::Incomplete)
         {
-            true => {
-                " that can be forced. If a host has etcd's files, first see docs/migration.md#a-machine-is-lost"
-            }
+            true => " that can be forced. If a host has etcd's files, first see docs/migration/lost-host.md",
             false => {
                 ". If a member's address has changed, first see \
-                 docs/recovery.md#the-directory-is-lost-or-outdated"
+                 docs/recovery/cluster-directory.md"
             }
         };
         Some(format!(
@@ -225,7 +223,7 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
         format!(
             "the old cluster has a quorum again ({others}), and may have acknowledged writes that {name} \
              does not have. To keep the old cluster, run only its members, as described in \
-             docs/recovery.md#give-up-a-recovery, and then run {}. To discard those writes and continue from \
+             docs/recovery/abandon.md, and then run {}. To discard those writes and continue from \
              the data of {name}, stop the members of the old cluster, and add --without {others}",
             situation.command("replace", &survivor.name),
             name = survivor.name,

@@ -76,7 +76,7 @@ impl MigrationRecord {
             Some(_) => Ok(()),
             None => Err(anyhow!(
                 "'kelson cluster {command} {}' is unfinished. Run that command again. If it cannot succeed, see \
-                 docs/migration.md#a-machine-is-lost",
+                 docs/migration/lost-host.md",
                 world.directory
             )),
         }
@@ -261,7 +261,7 @@ impl Record {
             )),
             None => Err(anyhow!(
                 "a 'kelson cluster recover' is unfinished. Run that command again. To roll back to the old \
-                 data instead, see docs/recovery.md#give-up-a-recovery"
+                 data instead, see docs/recovery/abandon.md"
             )),
         }
     }

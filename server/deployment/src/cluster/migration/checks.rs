@@ -71,7 +71,7 @@ pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
     {
         findings.problem(
             "Some members are static pods, and others run under systemd. Migrate such a cluster \
-             by hand; see docs/migration.md#by-hand.",
+             by hand; see docs/migration/by-hand.md.",
         );
     }
     if !fleet.world().serving(Server::Etcd).is_empty() {
@@ -102,7 +102,7 @@ pub(crate) fn of_leave(fleet: &mut Fleet, image: Option<String>) -> Report {
         // Kelson can take over again from an etcd that fails only if every member was converted.
         match can_replace {
             true => report.findings.problem(format!(
-                "{text} First replace the member; see docs/recovery.md#replace-a-member."
+                "{text} First replace the member; see docs/recovery/replace-member.md."
             )),
             false => report
                 .findings

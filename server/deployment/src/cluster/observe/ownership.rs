@@ -44,7 +44,7 @@ pub(super) fn foreign(
     if facts.is_etcds {
         return Some(format!(
             "{address} is set up to run etcd. To migrate its cluster to Kelson, run 'kelson cluster adopt \
-             {directory}'. If the other members run Kelson, see docs/migration.md#a-member-stays-behind"
+             {directory}'. If the other members run Kelson, see docs/migration/member-left-behind.md"
         ));
     }
     if !facts.is_running && facts.data == Data::None && !facts.has_data_elsewhere {
@@ -72,7 +72,7 @@ pub(super) fn foreign(
         Some(format!(
             "{address} has files in {} that are not this member's. Check the address. If a playbook started \
              a new etcd there, stop that etcd and move its files aside as described in \
-             docs/migration.md#a-machine-is-rebuilt",
+             docs/migration/rebuilt-host.md",
             member.data_dir
         ))
     } else {

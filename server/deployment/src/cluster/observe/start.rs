@@ -61,7 +61,7 @@ fn taken_port(member: &DesiredMember, facts: &Facts) -> Option<String> {
     let address =
         addresses.find(|address| facts.listeners.iter().any(|listener| listener.takes(**address)))?;
     let page = match member.files.contains_key(ETCD_UNIT_FILE) {
-        true => "docs/migration.md#a-machine-is-rebuilt",
+        true => "docs/migration/rebuilt-host.md",
         false => "docs/migration.md",
     };
     Some(format!(

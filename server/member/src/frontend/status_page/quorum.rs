@@ -80,7 +80,7 @@ fn unable_to_serve(context: &ServiceContext, report: &Report, voters: Voters) ->
 
 fn remedy(cause: InabilityCause, voters: Voters) -> String {
     const IF_LOST: &str =
-        "If half or more of the voters are lost for good, see docs/recovery.md#the-quorum-is-lost.";
+        "If half or more of the voters are lost for good, see docs/recovery/lost-quorum.md.";
     let Voters { all, reached, .. } = voters;
     if voters.is_quorum_stopped() {
         format!("Start the voters that are stopped, and keep this member's data. {IF_LOST}")

@@ -104,7 +104,7 @@ fn resume(
         }
         findings.problem(
             "A migration needs a majority of the hosts. If they are lost, see \
-             docs/migration.md#a-machine-is-lost.",
+             docs/migration/lost-host.md.",
         );
         return inputs.agree(&lines, &findings).map(|_| None);
     }

@@ -19,7 +19,7 @@ use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
 const NEVER_MIGRATED: &str = "None of the reachable hosts has ever run Kelson. If a playbook rebuilt them, \
-     their etcd DOES NOT HAVE THE CLUSTER'S DATA; see docs/migration.md#a-machine-is-rebuilt.";
+     their etcd DOES NOT HAVE THE CLUSTER'S DATA; see docs/migration/rebuilt-host.md.";
 
 #[rustfmt::skip]
 pub(crate) const COMMAND: Command = Command {

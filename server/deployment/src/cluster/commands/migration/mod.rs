@@ -256,13 +256,13 @@ impl MigrationInputs {
                             )
                         }
                         (Server::Kelson, _) => {
-                            "If it does not recover, replace it; see docs/recovery.md#replace-a-member"
+                            "If it does not recover, replace it; see docs/recovery/replace-member.md"
                                 .to_owned()
                         }
                         (Server::Etcd, Some(Server::Etcd)) => {
                             "Correct the cause, and start etcd there".to_owned()
                         }
-                        (Server::Etcd, _) => "See docs/migration.md#a-member-stays-behind".to_owned(),
+                        (Server::Etcd, _) => "See docs/migration/member-left-behind.md".to_owned(),
                     };
                     complaints.push(format!(
                         "{}. {remedy}",
@@ -297,7 +297,7 @@ impl MigrationInputs {
                         format!(
                             "{stay}{cause}. NO HEALTHY MEMBER WAS FOUND. Correct the cause, and run 'kelson \
                              cluster leave {directory}' for etcd{alternative}. If a host is lost, see \
-                             docs/migration.md#a-machine-is-lost"
+                             docs/migration/lost-host.md"
                         )
                     }
                 });

@@ -215,7 +215,7 @@ impl Survey {
             None => anyhow!(
                 "no host has the settings of a member. {} Check the addresses and --ssh-user. If the hosts \
                  have new addresses, pass those addresses. If all disks are lost, 'kelson cluster restore' \
-                 needs no pull; see docs/recovery.md#restore-the-cluster",
+                 needs no pull; see docs/recovery/restore.md",
                 self.notes().collect::<Vec<_>>().join(" ")
             ),
         }

@@ -88,7 +88,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         .collect();
     if voters.is_empty() {
         return Err(CommandError::syntax(
-            "--without leaves no voter. If all hosts are lost, see docs/recovery.md#restore-on-new-machines",
+            "--without leaves no voter. If all hosts are lost, see docs/recovery/restore.md#restore-on-new-hosts",
         ));
     }
     let initial_cluster = initial_cluster(voters.iter());
