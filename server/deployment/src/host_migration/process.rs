@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kelson_member::base::platform::{ProcessUsage, platform};
 use rustix::process::{Pid, Signal};
 
 use super::paths::{self, is_same};
@@ -99,37 +100,27 @@ impl Process {
             .map(|part| part.trim_end_matches(".service").to_owned())
     }
 
-    /// Returns the clock ticks from the boot to its start.
-    fn start_ticks(self) -> Option<u64> {
-        let stat = self.read("stat");
-        let (_, fields) = stat.rsplit_once(") ")?;
-        fields.split(' ').nth(19)?.parse().ok()
+    fn usage(self) -> Option<ProcessUsage> {
+        platform().process_usage(Some(self.pid))
     }
 
     /// Returns a text that differs for each process, also if the kernel uses a pid again.
     pub(super) fn identity(self) -> String {
-        format!("{}:{}", self.pid, self.start_ticks().unwrap_or_default())
+        format!(
+            "{}:{}",
+            self.pid,
+            self.usage().map_or(0, |usage| usage.start_ticks)
+        )
     }
 
     /// Returns the Unix time of its start in seconds. It can be up to 2 s too early.
     pub(super) fn start_time(self) -> Option<u64> {
-        let stat = fs::read_to_string("/proc/stat").ok()?;
-        let boot: u64 = stat
-            .lines()
-            .find_map(|line| line.strip_prefix("btime "))?
-            .parse()
-            .ok()?;
-        Some(boot + self.start_ticks()? / rustix::param::clock_ticks_per_second())
+        self.usage()?.start_time_seconds
     }
 
     /// Returns the bytes that it has read and written.
     pub(super) fn io_bytes(self) -> u64 {
-        let counters = self.read("io");
-        let bytes = counters.lines().filter_map(|line| match line.split_once(": ")? {
-            ("rchar" | "wchar" | "read_bytes", bytes) => bytes.parse::<u64>().ok(),
-            _ => None,
-        });
-        bytes.sum()
+        self.usage().map_or(0, |usage| usage.io_bytes)
     }
 
     pub(super) fn open_files(self) -> impl Iterator<Item = OpenFile> {

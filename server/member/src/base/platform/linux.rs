@@ -1,10 +1,11 @@
 //! [`Linux`]: the socket options of Linux, and what it shows in `/proc`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 
+use procfs::process::Process;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
@@ -46,28 +47,20 @@ impl Platform for Linux {
         r#"for list in /proc/"$1"/task/*/children; do ids=; read -r ids < "$list"; echo "$ids"; done"#
     }
 
-    fn process_usage(&self) -> Option<ProcessUsage> {
-        let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        // The name in brackets may hold anything. Numbers follow it, starting with the third field of
-        // proc_pid_stat(5).
-        let (_, numbers) = stat.rsplit_once(')')?;
-        let field = |number: usize| numbers.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
-        let ticks_per_second = rustix::param::clock_ticks_per_second();
+    fn process_usage(&self, pid: Option<i32>) -> Option<ProcessUsage> {
+        let process = pid.map_or_else(Process::myself, Process::new).ok()?;
+        let stat = process.stat().ok()?;
+        let ticks_per_second = procfs::ticks_per_second();
         #[expect(clippy::cast_precision_loss, reason = "ticks of CPU time stay far below 2^52")]
-        let cpu_seconds = (field(14)? + field(15)?) as f64 / ticks_per_second as f64;
-        let seconds_after_boot = field(22)? / ticks_per_second;
+        let cpu_seconds = (stat.utime + stat.stime) as f64 / ticks_per_second as f64;
+        let boot_time_seconds = procfs::boot_time_secs().ok();
         Some(ProcessUsage {
-            resident_bytes: field(24)? * rustix::param::page_size() as u64,
-            virtual_bytes: field(23)?,
+            resident_bytes: stat.rss * procfs::page_size(),
+            virtual_bytes: stat.vsize,
             cpu_seconds,
-            start_time_seconds: boot_time_seconds().map(|boot| boot + seconds_after_boot),
+            io_bytes: process.io().map_or(0, |io| io.rchar + io.wchar + io.read_bytes),
+            start_ticks: stat.starttime,
+            start_time_seconds: boot_time_seconds.map(|boot| boot + stat.starttime / ticks_per_second),
         })
     }
-}
-
-/// Returns when the machine has booted, in seconds since the Unix epoch.
-fn boot_time_seconds() -> Option<u64> {
-    let stat = fs::read_to_string("/proc/stat").ok()?;
-    let seconds = stat.lines().find_map(|line| line.strip_prefix("btime "))?;
-    seconds.trim().parse().ok()
 }

@@ -39,13 +39,17 @@ pub fn platform() -> &'static dyn Platform {
     }
 }
 
-/// What this process has used so far.
+/// What a process has used so far.
 pub struct ProcessUsage {
     pub(crate) resident_bytes: u64,
     pub(crate) virtual_bytes: u64,
     pub(crate) cpu_seconds: f64,
-    /// The start of the process, in seconds since the Unix epoch.
-    pub(crate) start_time_seconds: Option<u64>,
+    /// The bytes that it has read and written; 0 if the caller may not see them.
+    pub io_bytes: u64,
+    /// The clock ticks from the boot to its start.
+    pub start_ticks: u64,
+    /// Its start, in seconds since the Unix epoch. It can be up to 2 s too early.
+    pub start_time_seconds: Option<u64>,
 }
 
 /// The facts about sockets, descriptors and processes that POSIX leaves open.
@@ -82,8 +86,8 @@ pub trait Platform {
         r#"pgrep -P "$1""#
     }
 
-    /// Returns what this process has used, or `None` if the system does not tell.
-    fn process_usage(&self) -> Option<ProcessUsage> {
+    /// Returns what process `pid`, or else this process, has used. Returns `None` if the system does not tell.
+    fn process_usage(&self, _pid: Option<i32>) -> Option<ProcessUsage> {
         None
     }
 }

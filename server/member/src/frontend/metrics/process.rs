@@ -7,7 +7,7 @@ use crate::base::platform::platform;
 
 /// Writes them.
 pub(crate) fn write(text: &mut Text) {
-    if let Some(usage) = platform().process_usage() {
+    if let Some(usage) = platform().process_usage(None) {
         text.gauge(
             "process_resident_memory_bytes",
             "Resident memory.",
