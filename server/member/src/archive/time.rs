@@ -1,17 +1,16 @@
 //! Times as the archive's commands print and read them. All are Unix milliseconds.
 
+use std::time::Duration;
+
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::base::calendar::timestamp;
 use crate::config::archive::parse_period;
 
 /// Formats a time as RFC 3339 in UTC, with milliseconds.
 pub fn format(time_ms: u64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp((time_ms / 1000).cast_signed());
-    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
-    let (month, millisecond) = (u8::from(month), time_ms % 1000);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z")
+    format!("{:.3}", timestamp(Duration::from_millis(time_ms)))
 }
 
 /// Parses an RFC 3339 time, or one that is relative to `now_ms`, such as `10m ago`.
@@ -49,6 +48,8 @@ mod tests {
     fn times_are_absolute_with_a_zone_or_relative() {
         let now = 1_772_960_530_204;
         assert_eq!(format(now), "2026-03-08T09:02:10.204Z");
+        assert_eq!(format(0), "1970-01-01T00:00:00.000Z");
+        assert!(format(u64::MAX).starts_with("9999-"));
         for text in [
             "2026-03-08T09:02:10.204Z",
             "2026-03-08 10:02:10.2049+01:00",

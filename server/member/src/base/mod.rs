@@ -2,6 +2,7 @@
 //! versions, the wall clock, the kinds of problem, and the differences between operating systems.
 
 pub mod blocking;
+pub(crate) mod calendar;
 pub mod clock;
 pub mod descriptors;
 pub mod encryption;

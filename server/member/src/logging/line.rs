@@ -5,11 +5,13 @@ use std::fmt::{self, Write};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
+use jiff::tz::TimeZone;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata};
 
 use super::FATAL;
 use super::repeats::Repeats;
+use crate::base::calendar::{LOCAL_ZONE, timestamp};
 use crate::config::LogFormat;
 
 thread_local! {
@@ -81,8 +83,7 @@ impl Line {
     }
 
     fn assemble(&mut self, format: LogFormat, at: Duration, level: &str, caller: &Caller<'_>) {
-        let mut stamp = Stamp::default();
-        stamp.set(at);
+        let stamp = stamp(at, &LOCAL_ZONE);
         let text = &mut self.text;
         let written = match format {
             LogFormat::Json => write!(
@@ -200,54 +201,15 @@ impl fmt::Display for Caller<'_> {
     }
 }
 
-/// A moment in the local zone, to the microsecond.
-#[derive(Default)]
-struct Stamp {
-    text: String,
-}
-
-impl Stamp {
-    fn set(&mut self, at: Duration) {
-        let local = local_time(at);
-        let offset = local.tm_gmtoff;
-        self.text.clear();
-        let written = write!(
-            self.text,
-            "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:06}",
-            local.tm_year + 1900,
-            local.tm_mon + 1,
-            local.tm_mday,
-            local.tm_hour,
-            local.tm_min,
-            local.tm_sec,
-            at.subsec_micros()
-        )
-        .and_then(|()| {
-            if offset == 0 {
-                return self.text.write_char('Z');
-            }
-            let sign = if offset < 0 { '-' } else { '+' };
-            let minutes = offset.abs() / 60;
-            write!(self.text, "{sign}{:02}{:02}", minutes / 60, minutes % 60)
-        });
-        written.expect("a String takes everything");
-    }
-}
-
-impl fmt::Display for Stamp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-pub(super) fn local_time(at: Duration) -> libc::tm {
-    let seconds = libc::time_t::try_from(at.as_secs()).unwrap_or_default();
-    // SAFETY: an all-zero `tm` is a valid value of that plain C struct.
-    let mut local: libc::tm = unsafe { std::mem::zeroed() };
-    // SAFETY: both pointers are to live values of the right types, and the function keeps neither.
-    // rustix has no `localtime_r`: time zones belong to the C library.
-    unsafe { libc::localtime_r(&raw const seconds, &raw mut local) };
-    local
+/// Formats a time since the Unix epoch as zap does.
+fn stamp(at: Duration, zone: &TimeZone) -> String {
+    let time = timestamp(at).to_zoned_datetime(zone.clone());
+    let layout = if time.offset().is_zero() {
+        "%FT%T%.6fZ"
+    } else {
+        "%FT%T%.6f%z"
+    };
+    time.strftime(layout).to_string()
 }
 
 #[cfg(test)]
@@ -277,14 +239,9 @@ mod tests {
 
     #[test]
     fn stamps_have_microseconds_and_a_zone() {
-        let mut stamp = Stamp::default();
-        stamp.set(Duration::from_micros(1_700_000_000_000_042));
-        let text = stamp.to_string();
-        assert!(text.starts_with("2023-11-1"), "{text}");
-        assert!(text[19..].starts_with(".000042"), "{text}");
-        assert!(
-            text.ends_with('Z') || text.as_bytes()[26] == b'+' || text.as_bytes()[26] == b'-',
-            "{text}"
-        );
+        let at = Duration::from_micros(1_700_000_000_000_042);
+        assert_eq!(stamp(at, &TimeZone::UTC), "2023-11-14T22:13:20.000042Z");
+        let newfoundland = TimeZone::posix("NST3:30").unwrap();
+        assert_eq!(stamp(at, &newfoundland), "2023-11-14T18:43:20.000042-0330");
     }
 }

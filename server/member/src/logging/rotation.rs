@@ -13,8 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
+use crate::base::calendar::{LOCAL_ZONE, timestamp};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use jiff::tz::TimeZone;
 use kelson_storage::disk::owner;
 
 use super::output::FILE_MODE;
@@ -146,14 +148,15 @@ impl Files {
 
     /// The time `at` since the Unix epoch in [`STAMP_FORM`].
     fn stamp(&self, at: Duration) -> String {
-        let offset = if self.settings.local_time {
-            super::line::local_time(at).tm_gmtoff
+        let zone = if self.settings.local_time {
+            LOCAL_ZONE.clone()
         } else {
-            0
+            TimeZone::UTC
         };
-        let at = time::OffsetDateTime::UNIX_EPOCH + at + time::Duration::seconds(offset);
-        let (hour, minute, second, milli) = at.to_hms_milli();
-        format!("{}T{hour:02}-{minute:02}-{second:02}.{milli:03}", at.date())
+        timestamp(at)
+            .to_zoned_datetime(zone)
+            .strftime("%FT%H-%M-%S%.3f")
+            .to_string()
     }
 
     /// The stamp of `file` if it is an old file of this log.

@@ -5,15 +5,21 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 use serde::{Deserialize, Serialize};
-use time::{Date, Month, OffsetDateTime};
 
 use crate::backup::file::PART_SUFFIX;
 use crate::backup::space::check_reserve;
+use crate::base::calendar::timestamp;
+
+/// The time in the name of a backup.
+const TIME_LAYOUT: &str = "%Y%m%dT%H%M%SZ";
 
 /// What is appended to the name of a stale backup. A script that takes the newest `*.db` does not see it.
 const STALE_SUFFIX: &str = ".stale";
@@ -52,28 +58,23 @@ impl Directory {
             is_encrypted,
         }: Backup,
     ) -> PathBuf {
-        let time =
-            OffsetDateTime::from_unix_timestamp(time.cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-        let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
-        let (id, month) = (self.member_id, u8::from(month));
+        let (id, time) = (
+            self.member_id,
+            timestamp(Duration::from_secs(time)).strftime(TIME_LAYOUT),
+        );
         let suffixes = [(is_encrypted, ENCRYPTED_SUFFIX), (is_stale, STALE_SUFFIX)];
         let suffix: String = suffixes
             .into_iter()
             .filter_map(|(has, suffix)| has.then_some(suffix))
             .collect();
-        self.path.join(format!(
-            "kelson-{id:016x}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db{suffix}"
-        ))
+        self.path.join(format!("kelson-{id:016x}-{time}.db{suffix}"))
     }
 
     /// Returns the backup with this name; `None` if it is not one of this member's.
     fn parse(&self, name: &str) -> Option<Backup> {
-        let text = name.rsplit_once('-')?.1;
-        let number = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
-        let month = Month::try_from(number(4)?).ok()?;
-        let date = Date::from_calendar_date(text.get(..4)?.parse().ok()?, month, number(6)?).ok()?;
-        let time = date.with_hms(number(9)?, number(11)?, number(13)?).ok()?;
-        let time = u64::try_from(time.assume_utc().unix_timestamp()).ok()?;
+        let (text, _) = name.rsplit_once('-')?.1.split_once('.')?;
+        let time = DateTime::strptime(TIME_LAYOUT, text).ok()?;
+        let time = u64::try_from(Offset::UTC.to_timestamp(time).ok()?.as_second()).ok()?;
         let is_stale = name.ends_with(STALE_SUFFIX);
         let is_encrypted = name.contains(ENCRYPTED_SUFFIX);
         Some(Backup {

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use self::targets::Targets;
 use super::Peer;
+use crate::base::calendar;
 use crate::base::clock::wall_time;
 use crate::config::{LogOutput, LogRotation};
 use crate::logging::LineLog;
@@ -141,7 +142,5 @@ impl Drop for Entry {
 
 /// Formats a time since the Unix epoch as RFC 3339, in UTC.
 fn timestamp(since_epoch: Duration) -> String {
-    let at = time::OffsetDateTime::UNIX_EPOCH + since_epoch;
-    let (hour, minute, second, micros) = at.to_hms_micro();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z", at.date())
+    format!("{:.6}", calendar::timestamp(since_epoch))
 }
