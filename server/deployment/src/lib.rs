@@ -11,6 +11,7 @@
 
 pub mod cluster;
 mod drop_ins;
+mod durable;
 pub mod host_migration;
 pub mod setup;
 pub mod shrink;

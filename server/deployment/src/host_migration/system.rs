@@ -10,6 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::time::Instant;
 
+use crate::durable;
+
 /// Pause between two looks at a process that is to exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -50,8 +52,7 @@ pub(super) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         .to_owned())
 }
 
-/// Replaces the file at `path` atomically and durably. The temporary name begins with a dot, so that the
-/// kubelet ignores it.
+/// Replaces the file at `path` atomically and durably, and creates its directory.
 pub(super) fn write_file(
     path: impl AsRef<Path>,
     mode: u32,
@@ -61,14 +62,7 @@ pub(super) fn write_file(
     let write = || {
         let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
         create_directory(directory, 0o755)?;
-        let mut file = tempfile::Builder::new()
-            .prefix(".kelson-")
-            .tempfile_in(directory)?;
-        file.write_all(contents.as_ref())?;
-        file.as_file().set_permissions(Permissions::from_mode(mode))?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        File::open(directory)?.sync_all()
+        durable::replace(path, mode, contents.as_ref())
     };
     write().with_context(|| format!("cannot write {}", path.display()))
 }

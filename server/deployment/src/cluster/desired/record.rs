@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::world::{HostState, Identity, Intent, Machine, World};
+use crate::durable;
 use crate::host_migration::protocol::Server;
 use crate::setup::environment::{INITIAL_CLUSTER, listed_peers};
 use kelson_commands::migration::check_adoption::Hash;
@@ -129,14 +130,8 @@ impl Record {
 
     /// Replaces the record in the directory `root` durably.
     pub(crate) fn write(&self, root: &Path) -> anyhow::Result<()> {
-        let write = || {
-            let mut file = tempfile::NamedTempFile::new_in(root)?;
-            file.write_all(&serde_json::to_vec_pretty(self)?)?;
-            file.as_file().sync_all()?;
-            file.persist(root.join(FILE))?;
-            File::open(root)?.sync_all()
-        };
-        write().with_context(|| format!("cannot write {}", root.join(FILE).display()))
+        durable::replace(&root.join(FILE), 0o600, &serde_json::to_vec_pretty(self)?)
+            .with_context(|| format!("cannot write {}", root.join(FILE).display()))
     }
 
     /// Deletes the record in the directory `root`, and the copy of its snapshot.
