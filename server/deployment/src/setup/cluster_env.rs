@@ -147,7 +147,9 @@ pub(crate) fn file_at_top(directory: &Directory, path: &str) -> Option<String> {
 /// mark as part of a word.
 pub(crate) fn read_text(directory: &Directory) -> anyhow::Result<String> {
     let text = directory.read_text(FILE)?;
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
+    Ok(text
+        .trim_start_matches(kelson_member::base::secret::BOM)
+        .replace("\r\n", "\n"))
 }
 
 /// Whether the last line of `text` that begins with `export NAME=` gives the variable `name` a value.

@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 const BEGIN: &[u8] = b"-----BEGIN";
 const END: &[u8] = b"-----END";
 const DASHES: &[u8] = b"-----";
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+const BYTE_ORDER_MARK: &[u8] = super::secret::BOM.as_bytes();
 
 /// The longest label, in bytes.
 const LABEL_BYTES_MAX: usize = 64;

@@ -70,25 +70,12 @@ impl ArchiveSettings {
 
 /// Parses a duration as Go does, which may begin with whole days: `7d`, `1d12h` or `90m`.
 pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
-    let (days, rest) = text.split_once('d').unwrap_or(("0", text));
-    let rest = match rest {
-        "" if !text.is_empty() => Some(Duration::ZERO),
-        rest if rest.starts_with(['-', '+']) => None,
-        rest => go_value::parse_duration(rest).ok().map(|rest| rest.length()),
-    };
-    let period = days
-        .parse::<u32>()
+    let period = go_value::parse_duration(text)
         .ok()
-        .zip(rest)
-        .map(|(days, rest)| days * DAY + rest);
-    // Such as `1.5d`.
-    let fractional = || {
-        go_value::parse_duration(text)
-            .ok()
-            .filter(|_| !text.starts_with(['-', '+']))
-    };
-    let period = period.or_else(|| Some(fractional()?.length()));
-    period.ok_or_else(|| "expected a duration such as 7d, 36h or 10m".to_owned())
+        .filter(|_| !text.starts_with(['-', '+']));
+    period
+        .map(|period| period.length())
+        .ok_or_else(|| "expected a duration such as 7d, 36h or 10m".to_owned())
 }
 
 /// The kind of service that has a bucket.
