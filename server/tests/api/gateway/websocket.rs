@@ -2,7 +2,7 @@
 
 use futures::{SinkExt, StreamExt};
 use kelson_launcher::client::delete_between;
-use kelson_launcher::in_time;
+use kelson_launcher::{eventually, in_time};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -86,6 +86,13 @@ impl Socket {
         unreachable!("the loop has no end")
     }
 
+    /// Waits for the first bytes of a result, and leaves them unread.
+    async fn until_readable(&mut self) {
+        let mut byte = [0];
+        let peeked = in_time("a result", self.0.get_ref().get_ref().peek(&mut byte)).await;
+        assert_eq!(peeked.expect("the socket is open"), 1);
+    }
+
     async fn exchange(&mut self, request: Value) -> Value {
         self.send(request.to_string()).await;
         self.receive().await
@@ -166,16 +173,16 @@ async fn large_values(cluster: &Cluster, count: usize) -> Value {
 }
 
 #[tokio::test]
-async fn a_result_of_any_size_is_one_frame() {
+async fn a_watchs_result_of_any_size_is_one_frame() {
     let cluster = Cluster::fresh(1, &[]).await;
-    let mut request = large_values(&cluster, 5).await;
+    let mut request = large_values(&cluster, 7).await;
     request["prev_kv"] = true.into();
     let (mut socket, _) = Socket::open(&cluster, "/v3/watch", &[]).await;
     socket.exchange(json!({"create_request": request})).await;
 
     cluster.client(0).put("kk", &"v".repeat(75_000)).await;
     assert_eq!(socket.frames().await.0, 1);
-    // One revision with 6.7 MB of JSON, which the gateway converts in two pieces.
+    // One revision with 9.4 MB of JSON, which the gateway converts in two pieces.
     cluster
         .client(0)
         .delete_request(delete_between("k", "l"))
@@ -184,12 +191,12 @@ async fn a_result_of_any_size_is_one_frame() {
     let (frames, result) = socket.frames().await;
     assert_eq!(
         (frames, result["result"]["events"].as_array().unwrap().len()),
-        (1, 6)
+        (1, 8)
     );
 }
 
 #[tokio::test]
-async fn a_result_is_split_only_if_the_response_budget_cannot_hold_it() {
+async fn a_short_list_is_split_only_if_the_response_budget_cannot_hold_it() {
     if !Difference::UnaryOverWebSocket.applies() {
         return;
     }
@@ -202,6 +209,53 @@ async fn a_result_is_split_only_if_the_response_budget_cannot_hold_it() {
         assert_eq!(frames == 1, is_one_frame, "{frames} frames");
         assert_eq!(result["kvs"].as_array().unwrap().len(), 6);
     }
+}
+
+#[tokio::test]
+async fn a_long_list_holds_little_memory_while_its_client_pauses() {
+    if !Difference::UnaryOverWebSocket.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &[]).await;
+    let request = large_values(&cluster, 18).await;
+    let (mut socket, _) = Socket::open(&cluster, "/v3/kv/range", &[]).await;
+    socket.send(request.to_string()).await;
+    socket.until_readable().await;
+    // The whole result has 24 MB.
+    let held = cluster[0].metric("kelson_response_memory_bytes").await;
+    assert!(held < 20_000_000, "{held} bytes");
+    assert_eq!(socket.frames().await.1["kvs"].as_array().unwrap().len(), 18);
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
+async fn a_frozen_watch_is_closed_when_lists_wait_for_its_memory() {
+    if !Difference::Fairness.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &["--response-memory-bytes=33554432"]).await;
+    let mut request = large_values(&cluster, 6).await;
+    request["prev_kv"] = true.into();
+    let (mut socket, _) = Socket::open(&cluster, "/v3/watch", &[]).await;
+    socket.exchange(json!({"create_request": request})).await;
+    let deletion = cluster.client(0).delete_request(delete_between("k", "l")).await;
+    deletion.unwrap();
+    socket.until_readable().await;
+
+    let list = large_values(&cluster, 6).await.to_string();
+    let mut hung = Vec::new();
+    for _ in 0..16 {
+        let mut connection = Connection::open(&cluster).await;
+        connection.send("POST /v3/kv/range", &[], &list).await;
+        hung.push(connection);
+    }
+    eventually("a closed connection", async || {
+        let closed = cluster[0].metric("kelson_fairness_closed_connections_total");
+        closed.await > 0
+    })
+    .await;
+    let received = in_time("the end of the socket", socket.0.next()).await;
+    assert!(!matches!(received, Some(Ok(_))), "the socket is open");
 }
 
 #[tokio::test]

@@ -31,10 +31,7 @@ impl Call {
         input: Input,
     ) -> Result<Self, Failure> {
         let mut interruption = Interruption::new(gateway, rpc, headers)?;
-        let source = Source {
-            fairness: gateway.router.context().shared.fairness.clone(),
-            connection: gateway.peer.connection().clone(),
-        };
+        let source = source(gateway);
         let body = interruption
             .guard(Requests::open(input, rpc, gateway.json_bytes_max, Some(source)))
             .await??;
@@ -56,6 +53,14 @@ impl Call {
             return Ok(None);
         }
         self.interruption.guard(self.responses.next()).await?
+    }
+}
+
+/// Returns the connection of the client that `gateway` serves, as fairness knows it.
+pub(super) fn source(gateway: &Gateway) -> Source {
+    Source {
+        fairness: gateway.router.context().shared.fairness.clone(),
+        connection: gateway.peer.connection().clone(),
     }
 }
 

@@ -6,7 +6,9 @@
 //!
 //! Each message is sent as one frame, as etcd does, because some clients parse each frame by itself and drop
 //! what is not a whole JSON text. A frame begins with its length, so a long result must be collected in
-//! memory first. Only if the response budget has no room for that is the result split into several frames.
+//! memory first. A result is split into several frames only if the response budget has no room for that, or
+//! if it is a unary result of more than [`LARGE_FRAME_BYTES`]. etcd has no unary results over WebSocket, so
+//! no client of etcd relies on their framing, and a list of any length then holds little memory.
 
 use std::time::Duration;
 
@@ -26,14 +28,15 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::call::Call;
+use super::call::{self, Call};
 use super::json::schema::Rpc;
-use super::outbox::{Connection, Outbox};
+use super::outbox::{Connection, LARGE_FRAME_BYTES, Outbox};
 use super::requests::Input;
 use super::responses::Piece;
 use super::{Gateway, GatewayBody, Session, boxed};
 use crate::frontend::http::plain_text;
-use crate::rpc::response_budget::{Reservation, ResponseBudget};
+use crate::rpc::fairness::Flow;
+use crate::rpc::response_budget::Reservation;
 
 /// What the server appends to the client's key before hashing it (section 1.3).
 const HANDSHAKE_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -155,7 +158,9 @@ async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrad
     let results = Results {
         sink: &mut sink,
         outbox,
-        budget: &gateway.router.context().budget,
+        gateway: &gateway,
+        is_stream: rpc.streams_responses,
+        flow: Flow::NONE,
         collected: Vec::new(),
         is_partly_sent: false,
     };
@@ -237,7 +242,10 @@ async fn respond(
 struct Results<'a> {
     sink: &'a mut SplitSink<Socket, Message>,
     outbox: Outbox,
-    budget: &'a ResponseBudget,
+    gateway: &'a Gateway,
+    is_stream: bool,
+    /// The flow for which the collected pieces count.
+    flow: Flow,
     /// The pieces of the current result that have not been sent.
     collected: Vec<Bytes>,
     /// Whether a frame with the beginning of the current result has been sent.
@@ -249,7 +257,7 @@ impl Results<'_> {
     async fn add(&mut self, Piece { mut json, is_last }: Piece) -> Result<(), Error> {
         if !is_last
             && !self.is_partly_sent
-            && let Some(reservation) = self.budget.try_reserve_spare(json.len())
+            && let Some(reservation) = self.reserve(json.len())
         {
             // The copy releases the gRPC frame behind `json`, for which the next one may be waiting.
             self.collected.push(Bytes::from_owner(Collected {
@@ -269,9 +277,30 @@ impl Results<'_> {
             Data::Text
         };
         self.is_partly_sent = !is_last;
+        // With this mark, the budget closes a client that reads nothing while others wait for its memory.
+        let _unread = std::mem::take(&mut self.flow).unread();
         self.sink.flush().await?;
         (self.outbox).push_frame(kind, is_last, std::mem::take(&mut self.collected));
-        self.sink.flush().await
+        let sent = self.outbox.unless_abandoned(self.sink.flush()).await;
+        sent.unwrap_or_else(|unsent_bytes| {
+            tracing::warn!(
+                remote = self.gateway.peer.address().map(tracing::field::display),
+                "held-bytes" = unsent_bytes,
+                "closing a WebSocket that does not read a large result"
+            );
+            Err(Error::Io(std::io::ErrorKind::TimedOut.into()))
+        })
+    }
+
+    /// Reserves the memory to collect `bytes` more; `None` if the result is to be split instead.
+    fn reserve(&mut self, bytes: usize) -> Option<Reservation> {
+        let collected_bytes: usize = self.collected.iter().map(Bytes::len).sum();
+        if !self.is_stream && collected_bytes + bytes > LARGE_FRAME_BYTES {
+            return None;
+        }
+        self.flow = call::source(self.gateway).flow();
+        let budget = &self.gateway.router.context().budget;
+        budget.of(self.flow.clone()).try_reserve_spare(bytes)
     }
 }
 

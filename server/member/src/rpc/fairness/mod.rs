@@ -59,6 +59,11 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// Returns the flow of the connection's last request, for memory that no verified call accounts for.
+    pub(crate) fn flow(&self) -> Flow {
+        (self.fairness).flow(&self.connection, self.connection.last_user().as_ref())
+    }
+
     /// Counts an incomplete message of `bytes` in the backlog; `None` if it is short, or fairness is off. Its
     /// caller is not verified yet, so it counts for that of the connection's last request.
     ///
@@ -68,9 +73,8 @@ impl Source {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return None;
         }
-        let (fairness, connection) = (&self.fairness, &self.connection);
-        let flow = fairness.flow(connection, connection.last_user().as_ref());
-        (!flow.is_none()).then(|| fairness.backlog.hold(&flow, bytes as u64))
+        let flow = self.flow();
+        (!flow.is_none()).then(|| self.fairness.backlog.hold(&flow, bytes as u64))
     }
 }
 
