@@ -543,7 +543,7 @@ async fn the_last_spare_voter_is_missed_and_a_lost_quorum_is_not_blamed_on_the_s
     let report = report_with(
         survivor,
         "unable_to_serve",
-        "Start the voters that are stopped",
+        "It reaches only 1 of 3 voters. Either the others are down",
         false,
     )
     .await;
@@ -551,6 +551,11 @@ async fn the_last_spare_voter_is_missed_and_a_lost_quorum_is_not_blamed_on_the_s
     let text = printed(survivor).await;
     assert!(
         !text.contains("Repair") && !text.contains("other member"),
+        "{text}"
+    );
+    // A firewall that rejects the survivor's connections would look the same from there.
+    assert!(
+        !text.contains("lost its quorum") && !text.contains("lost-quorum.md"),
         "{text}"
     );
 }

@@ -97,13 +97,7 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
     if !has_leader || is_losing_quorum {
         // Every member is then unable to serve, so clients cannot be sent to another member.
         problems.retain(|finding| finding.check != "unable_to_serve");
-        let text = "The cluster has no leader, and serves no writes or linearizable reads.".to_owned();
-        let remedy = "Start the members that are down, and check the peer ports between them. No member can be replaced \
-                      meanwhile: if half or more are lost for good, see docs/recovery/lost-quorum.md.";
-        findings.insert(
-            0,
-            Finding::new(Fault, ProblemKind::NoLeader.name(), None, text, remedy),
-        );
+        findings.insert(0, no_leader(side));
     } else {
         let unexplained_reports = leaderless_reports
             .by_ref()
@@ -123,4 +117,32 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
     findings.extend(client_certificates::advice(side));
     findings.extend(replicas::advice(head));
     findings
+}
+
+/// Returns the finding that `side` has no leader. Voters that gave no report may have one among themselves.
+fn no_leader(side: &Side) -> Finding {
+    const REMEDY: &str = "Start the members that are down, and check the peer ports between them. No member can be replaced \
+                          meanwhile: if half or more are lost for good, see docs/recovery/lost-quorum.md.";
+    let voters = || side.head().members.iter().filter(|member| member.is_voter());
+    let unheard = voters().filter(|voter| side.report_of(&voter.id).is_none());
+    let (text, remedy) = if 2 * unheard.count() > voters().count() {
+        (
+            "The cluster has no leader that can be reached from here, and a majority of its voters gave no report.",
+            format!(
+                "Check those on their own machines first, since they may be serving behind a firewall. {REMEDY}"
+            ),
+        )
+    } else {
+        (
+            "The cluster has no leader, and serves no writes or linearizable reads.",
+            REMEDY.to_owned(),
+        )
+    };
+    Finding::new(
+        Fault,
+        ProblemKind::NoLeader.name(),
+        None,
+        text.to_owned(),
+        &remedy,
+    )
 }

@@ -187,6 +187,28 @@ fn a_lost_quorum_comes_before_the_remedies_that_need_one() {
 }
 
 #[test]
+fn a_cluster_is_said_to_serve_nothing_only_if_the_voters_without_a_report_are_no_quorum() {
+    for (ids, reporting, is_certain) in [
+        ("abc", 1, false),
+        ("abcde", 2, false),
+        ("ab", 1, true),
+        ("abcd", 2, true),
+    ] {
+        let mut reports = cluster(ids);
+        reports.truncate(reporting);
+        for unheard in ids[reporting..].chars() {
+            fail(&mut reports, &format!("*{unheard}"), "Connection refused");
+        }
+        let found = diagnose(&ClusterReports {
+            reports,
+            ..ClusterReports::default()
+        });
+        assert_eq!(found[0].check, "no_leader");
+        assert_eq!(found[0].text.contains("serves no writes"), is_certain, "{ids}");
+    }
+}
+
+#[test]
 fn the_most_telling_error_of_a_member_is_its_cause_and_that_of_another_is_not() {
     let mut reports = cluster("abcde");
     reports.pop();

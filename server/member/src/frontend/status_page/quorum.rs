@@ -1,7 +1,8 @@
 //! The problems that depend on how many voters this member reaches: it is unable to serve, or one more
 //! failure would lose the quorum.
-
-use kelson_raft::node::InabilityCause;
+//!
+//! A member cannot tell whether voters that it does not reach are down. Even a refused connection can come
+//! from a firewall while they serve. So it never declares the quorum lost, and never points to a recovery.
 
 use super::report::{Problem, Report};
 use super::units::seconds;
@@ -14,25 +15,14 @@ struct Voters {
     all: usize,
     /// Those that this member is connected to, including itself if it votes.
     reached: usize,
-    /// Those whose hosts refuse the connection, which shows that they are stopped and that the network works.
-    stopped: usize,
 }
 
 impl Voters {
-    fn of(context: &ServiceContext, report: &Report) -> Self {
+    fn of(report: &Report) -> Self {
         let voters = || report.members.iter().filter(|member| member.is_voter());
-        let is_stopped = |id: &str| {
-            let status = u64::from_str_radix(id, 16)
-                .ok()
-                .and_then(|id| context.node.peer_status(id));
-            status.is_some_and(|status| status.is_stopped)
-        };
         Self {
             all: voters().count(),
             reached: voters().filter(|voter| voter.is_connected).count(),
-            stopped: voters()
-                .filter(|voter| !voter.is_connected && is_stopped(&voter.id))
-                .count(),
         }
     }
 
@@ -40,9 +30,8 @@ impl Voters {
         self.all / 2 + 1
     }
 
-    /// Whether the voters that are not stopped are too few for a quorum, whatever the network does.
-    fn is_quorum_stopped(self) -> bool {
-        self.all - self.stopped < self.quorum()
+    fn reaches_quorum(self) -> bool {
+        self.reached >= self.quorum()
     }
 
     /// Whether a failure has used up the spare voters. A healthy cluster of one or two voters never had any,
@@ -54,7 +43,7 @@ impl Voters {
 
 /// Returns the problems of this member, whose `report` lists the members.
 pub(super) fn problems(context: &ServiceContext, report: &Report) -> impl Iterator<Item = Problem> + use<> {
-    let voters = Voters::of(context, report);
+    let voters = Voters::of(report);
     [unable_to_serve(context, report, voters), quorum_at_risk(voters)]
         .into_iter()
         .flatten()
@@ -65,7 +54,9 @@ pub(super) fn problems(context: &ServiceContext, report: &Report) -> impl Iterat
 fn unable_to_serve(context: &ServiceContext, report: &Report, voters: Voters) -> Option<Problem> {
     let state = context.node.inability()?;
     let effect = match context.shared.failover.is_enabled() {
-        _ if voters.is_quorum_stopped() => "The cluster has lost its quorum.",
+        _ if !voters.reaches_quorum() => {
+            &format!("It reaches only {} of {} voters.", voters.reached, voters.all)
+        }
         true => "It sends etcd's Go client to other members.",
         false => "Its clients wait until they time out.",
     };
@@ -75,28 +66,20 @@ fn unable_to_serve(context: &ServiceContext, report: &Report, voters: Voters) ->
         state.cause
     );
     let problem = Problem::new(ProblemKind::UnableToServe, Some(&report.member_id), text);
-    Some(problem.with_remedy(&remedy(state.cause, voters)))
+    Some(problem.with_remedy(remedy(voters)))
 }
 
-fn remedy(cause: InabilityCause, voters: Voters) -> String {
-    const IF_LOST: &str =
-        "If half or more of the voters are lost for good, see docs/recovery/lost-quorum.md.";
-    let Voters { all, reached, .. } = voters;
-    if voters.is_quorum_stopped() {
-        format!("Start the voters that are stopped, and keep this member's data. {IF_LOST}")
-    } else if cause == InabilityCause::NoLeader && reached < voters.quorum() {
-        // From here, a partition looks the same as the failure of the other hosts.
-        format!(
-            "This member reaches only {reached} of {all} voters, so either the others are down or this member is cut off \
-             from them. `kelson doctor` with all endpoints shows which. {IF_LOST}"
-        )
+fn remedy(voters: Voters) -> &'static str {
+    if voters.reaches_quorum() {
+        "Repair its links or its disk. Meanwhile, point other kinds of client at another member."
     } else {
-        "Repair its links or its disk. Meanwhile, point other kinds of client at another member.".to_owned()
+        "Either the others are down, or they are cut off from this member and may be serving. Check them on their own \
+         machines, or run `kelson doctor` with all endpoints. Start any that are down, and keep this member's data."
     }
 }
 
 fn quorum_at_risk(voters: Voters) -> Option<Problem> {
-    let Voters { all, reached, .. } = voters;
+    let Voters { all, reached } = voters;
     voters.is_quorum_at_risk().then(|| {
         let text = format!("Only {reached} of {all} voters are reachable from here, so one more failure would lose the quorum.");
         Problem::new(ProblemKind::QuorumAtRisk, None, text)
@@ -107,34 +90,22 @@ fn quorum_at_risk(voters: Voters) -> Option<Problem> {
 mod tests {
     use super::*;
 
-    fn voters(all: usize, reached: usize, stopped: usize) -> Voters {
-        Voters {
-            all,
-            reached,
-            stopped,
-        }
+    fn voters(all: usize, reached: usize) -> Voters {
+        Voters { all, reached }
     }
 
     #[test]
     fn only_the_loss_of_the_last_spare_voter_is_a_risk() {
         let sizes = (1..=5).flat_map(|all| (1..=all).map(move |reached| (reached, all)));
-        let at_risk = sizes.filter(|(reached, all)| quorum_at_risk(voters(*all, *reached, 0)).is_some());
+        let at_risk = sizes.filter(|(reached, all)| quorum_at_risk(voters(*all, *reached)).is_some());
         assert_eq!(at_risk.collect::<Vec<_>>(), [(2, 3), (3, 4), (3, 5)]);
     }
 
     #[test]
-    fn a_member_is_told_to_repair_itself_only_if_it_reaches_a_quorum_or_its_disk_is_stalled() {
-        use InabilityCause::{NoLeader, StalledDisk};
-        for (cause, voters, begins) in [
-            (NoLeader, voters(3, 1, 2), "Start the voters"),
-            (NoLeader, voters(5, 2, 3), "Start the voters"),
-            (NoLeader, voters(2, 1, 1), "Start the voters"),
-            (NoLeader, voters(3, 1, 1), "This member reaches only 1 of 3"),
-            (NoLeader, voters(3, 1, 0), "This member reaches only 1 of 3"),
-            (NoLeader, voters(3, 2, 0), "Repair its links"),
-            (StalledDisk, voters(3, 3, 0), "Repair its links"),
-        ] {
-            assert!(remedy(cause, voters).starts_with(begins), "{cause:?} {voters:?}");
+    fn a_member_is_told_to_repair_itself_only_if_it_reaches_a_quorum() {
+        for (all, reached) in [(2, 1), (3, 1), (4, 2), (5, 2)] {
+            assert!(remedy(voters(all, reached)).starts_with("Either the others are down"));
+            assert!(remedy(voters(all, reached + 1)).starts_with("Repair its links"));
         }
     }
 }
