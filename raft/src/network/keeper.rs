@@ -170,40 +170,39 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
         let sources = &self.context.sources;
         let mut pause = REDIAL_PAUSE_MIN;
         loop {
-            let source = sources.next(self.peer, None).await;
-            let address = source.address;
+            let source = sources.next(self.peer).await;
             let attempt = async {
                 // The URLs go first, because they are what the operator has configured. Their earlier
                 // failures do not count, since the peer may have only just started.
                 drop(tokio::time::timeout(self.context.redial_after, url_failed.notified()).await);
-                let connection = self.dial_source(source).await;
+                let connection = self.dial_source(&source).await;
                 if connection.is_none() {
                     tokio::time::sleep(pause).await;
                 }
                 connection
             };
             // A dial to the address of a deleted pod only times out, which must not delay the dial to its
-            // successor.
+            // successor. The address may also pass to another machine once its connections have closed.
             tokio::select! {
                 biased;
                 connection = attempt => match connection {
                     Some(connection) => return connection,
                     None => pause = (2 * pause).min(REDIAL_PAUSE_MAX),
                 },
-                _ = sources.next(self.peer, Some(address)) => pause = REDIAL_PAUSE_MIN,
+                () = sources.outdated(&source) => pause = REDIAL_PAUSE_MIN,
             }
         }
     }
 
     /// Dials `source` once, after any other keeper has finished its trial of that address.
-    async fn dial_source(&self, source: Arc<Source>) -> Option<Connection> {
+    async fn dial_source(&self, source: &Source) -> Option<Connection> {
         let trial = source.trial.lock().await;
         match source.verdict() {
             Verdict::Wrong => return None,
             Verdict::Confirmed => drop(trial),
             Verdict::Guess => {}
         }
-        Connection::connect_at(&self.context, self.peer, &source, self.purpose).await
+        Connection::connect_at(&self.context, self.peer, source, self.purpose).await
     }
 
     /// Dials the peer's URLs until a connection is established, and notifies `failed` of each failure.

@@ -19,7 +19,7 @@
 //! An address is forgotten, along with that verdict, when the peer's last connection from it closes.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -56,49 +56,82 @@ impl Source {
     }
 }
 
-/// The source addresses of the accepted connections, oldest first. The listener's limit on
-/// connections bounds their number.
+/// The source addresses of the accepted connections, oldest first, each with its number of open connections.
+/// The listener's limit on connections bounds their number.
 #[derive(Default)]
-pub(crate) struct Sources(watch::Sender<Vec<Weak<Source>>>);
+pub(crate) struct Sources(watch::Sender<Vec<(Arc<Source>, usize)>>);
+
+/// One open connection from a [`Source`]. Only these keep the address known, and a dial to it does not.
+pub(crate) struct Connected<'a> {
+    sources: &'a Sources,
+    peer: u64,
+    address: IpAddr,
+}
+
+impl Drop for Connected<'_> {
+    fn drop(&mut self) {
+        self.sources.0.send_modify(|sources| {
+            sources.retain_mut(|(source, connections)| {
+                *connections -= usize::from((source.peer, source.address) == (self.peer, self.address));
+                *connections > 0
+            });
+        });
+    }
+}
 
 impl Sources {
     /// Records that `peer` is connected from `address`, until the returned value is dropped. The connection
     /// must have passed all checks of the handshake.
-    pub(crate) fn add(&self, peer: u64, address: IpAddr) -> Arc<Source> {
-        let mut added = Arc::new(Source {
+    pub(crate) fn add(&self, peer: u64, address: IpAddr) -> Connected<'_> {
+        self.0.send_modify(|sources| {
+            let known =
+                (sources.iter()).position(|(known, _)| (known.peer, known.address) == (peer, address));
+            let (source, connections) = match known {
+                Some(at) => sources.remove(at),
+                None => {
+                    let source = Source {
+                        peer,
+                        address,
+                        verdict: Mutex::new(Verdict::Guess),
+                        trial: tokio::sync::Mutex::default(),
+                    };
+                    (Arc::new(source), 0)
+                }
+            };
+            sources.push((source, connections + 1));
+        });
+        Connected {
+            sources: self,
             peer,
             address,
-            verdict: Mutex::new(Verdict::Guess),
-            trial: tokio::sync::Mutex::default(),
-        });
-        self.0.send_if_modified(|sources| {
-            let mut open: Vec<_> = sources.iter().filter_map(Weak::upgrade).collect();
-            let previous = open.iter().rfind(|source| source.peer == peer).cloned();
-            if let Some(at) = (open.iter()).position(|known| (known.peer, known.address) == (peer, address)) {
-                added = open.remove(at);
-            }
-            *sources = open.iter().chain([&added]).map(Arc::downgrade).collect();
-            previous.is_none_or(|previous| previous.address != address)
-        });
-        added
+        }
     }
 
     /// Returns the address from which `peer` has connected most recently, unless it has proved wrong. Older
     /// addresses are ignored, because the connections of a deleted pod can stay open until they time out.
     pub(super) fn newest(&self, peer: u64) -> Option<Arc<Source>> {
         let sources = self.0.borrow();
-        let newest = (sources.iter().rev().filter_map(Weak::upgrade)).find(|source| source.peer == peer)?;
-        (newest.verdict() != Verdict::Wrong).then_some(newest)
+        let (newest, _) = sources.iter().rfind(|(source, _)| source.peer == peer)?;
+        (newest.verdict() != Verdict::Wrong).then(|| newest.clone())
     }
 
-    /// Waits until [`Self::newest`] has an address for `peer` other than `known`, and returns it.
-    pub(super) async fn next(&self, peer: u64, known: Option<IpAddr>) -> Arc<Source> {
+    /// Waits until [`Self::newest`] has an address for `peer`, and returns it.
+    pub(super) async fn next(&self, peer: u64) -> Arc<Source> {
         let mut changes = self.0.subscribe();
         loop {
-            if let Some(source) = self.newest(peer).filter(|source| Some(source.address) != known) {
+            if let Some(source) = self.newest(peer) {
                 return source;
             }
             // The sender is a field of `self`, so the channel stays open.
+            drop(changes.changed().await);
+        }
+    }
+
+    /// Waits until `source` is not to be dialed any more: its last connection has closed, or its peer has
+    /// connected from another address.
+    pub(super) async fn outdated(&self, source: &Arc<Source>) {
+        let mut changes = self.0.subscribe();
+        while (self.newest(source.peer)).is_some_and(|newest| Arc::ptr_eq(&newest, source)) {
             drop(changes.changed().await);
         }
     }
@@ -122,11 +155,13 @@ mod tests {
     fn a_new_address_replaces_one_whose_connections_are_still_open() {
         let sources = Sources::default();
         let _stale = sources.add(1, address(1));
-        let mut moved = std::pin::pin!(sources.next(1, Some(address(1))));
+        let dialed = sources.newest(1).unwrap();
+        let mut moved = std::pin::pin!(sources.outdated(&dialed));
         let _other_peer = sources.add(2, address(2));
         assert!(moved.as_mut().now_or_never().is_none());
         let _fresh = sources.add(1, address(11));
-        assert_eq!(moved.now_or_never().unwrap().address, address(11));
+        assert!(moved.now_or_never().is_some());
+        assert_eq!(newest(&sources, 1), Some(address(11)));
         assert_eq!(newest(&sources, 2), Some(address(2)));
     }
 
@@ -134,7 +169,7 @@ mod tests {
     fn a_wrong_address_is_remembered_until_its_last_connection_closes() {
         let sources = Sources::default();
         let first = sources.add(1, address(1));
-        first.set_verdict(Verdict::Wrong);
+        sources.newest(1).unwrap().set_verdict(Verdict::Wrong);
         let second = sources.add(1, address(1));
         drop(first);
         assert_eq!(newest(&sources, 1), None);
@@ -143,5 +178,18 @@ mod tests {
         assert_eq!(newest(&sources, 1), Some(address(1)));
         drop(third);
         assert_eq!(newest(&sources, 1), None);
+    }
+
+    #[test]
+    fn a_dial_does_not_keep_an_address_whose_last_connection_has_closed() {
+        let sources = Sources::default();
+        let (first, second) = (sources.add(1, address(1)), sources.add(1, address(1)));
+        let dialed = sources.newest(1).unwrap();
+        let mut outdated = std::pin::pin!(sources.outdated(&dialed));
+        drop(first);
+        assert!(outdated.as_mut().now_or_never().is_none());
+        drop(second);
+        assert!(outdated.now_or_never().is_some());
+        assert!(sources.next(1).now_or_never().is_none());
     }
 }
