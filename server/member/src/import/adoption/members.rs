@@ -32,29 +32,22 @@ struct V2Store {
     root: Node<Roots>,
 }
 
+/// serde_json skips the other children of the root without recursion.
 #[derive(Default, Deserialize)]
 struct Roots {
     #[serde(rename = "0", default)]
     cluster: Value,
-    #[serde(rename = "1", default)]
-    keys: KeyNode,
 }
 
-/// A key of the v2 API, or a directory of keys.
-#[derive(Default, Deserialize)]
-struct KeyNode {
-    /// `None` for a key.
-    #[serde(rename = "Children")]
-    children: Option<BTreeMap<String, KeyNode>>,
-}
-
-impl KeyNode {
-    /// Whether a key is below this node. Deleting keys leaves their directories behind, and those hold no
-    /// data.
-    fn has_keys(&self) -> bool {
-        let mut children = self.children.iter().flat_map(BTreeMap::values);
-        children.any(|child| child.children.is_none() || child.has_keys())
-    }
+/// Counts the keys in the JSON of a v2 store, or of a part of it. Directories do not count, because deleting
+/// keys leaves them behind, and they hold no data.
+///
+/// Clients choose how deep the directories are nested, so a recursive parser would refuse the store or
+/// overflow its stack. etcd writes JSON without white space, in which only a key has this text: within a
+/// string, its quotes would be escaped.
+fn count_keys(json: &[u8]) -> usize {
+    const KEY: &[u8] = br#""Children":null"#;
+    json.windows(KEY.len()).filter(|window| *window == KEY).count()
 }
 
 impl Members {
@@ -89,7 +82,8 @@ impl Members {
         for (id, _) in directory("removed_members") {
             members.removed.insert(u64::from_str_radix(id, 16).ok()?);
         }
-        Some((members, roots.keys.has_keys()))
+        let settings = count_keys(roots.cluster.to_string().as_bytes());
+        Some((members, count_keys(json) > settings))
     }
 
     /// Applies `change`, unless etcd 3.5 rejects it, which it does only after logging it. Source: its
@@ -223,5 +217,23 @@ mod tests {
         members.apply(&update(3, 7)).unwrap();
         assert_eq!(members.voters(), [1, 3]);
         assert_eq!(members.list()[1].peer_urls, ["http://h:7"]);
+    }
+
+    #[test]
+    fn v2_directories_of_any_depth_are_told_from_keys() {
+        let has_keys = |depth, innermost: &str| {
+            let (open, close) = (r#"{"Children":{"d":"#.repeat(depth), "}}".repeat(depth));
+            let settings = r#"{"Children":{"version":{"Value":"3.4.0","Children":null}}}"#;
+            let json =
+                format!(r#"{{"Root":{{"Children":{{"0":{settings},"1":{open}{innermost}{close}}}}}}}"#);
+            Members::of_v2_store(json.as_bytes()).map(|(_, has_keys)| has_keys)
+        };
+        for depth in [1, 70, 100_000] {
+            assert_eq!(has_keys(depth, r#"{"Children":{}}"#), Some(false));
+            assert_eq!(has_keys(depth, r#"{"Value":"","Children":null}"#), Some(true));
+        }
+        let misleading = r#"{"Path":"/1/\"Children\":null","Children":{"\"Children":{"Children":{}}}}"#;
+        assert_eq!(has_keys(1, misleading), Some(false));
+        assert_eq!(has_keys(1, r#"{"Children":{"#), None);
     }
 }
