@@ -70,6 +70,14 @@ async fn clusters_are_independent_and_take_flags() {
 }
 
 #[tokio::test]
+async fn the_smallest_request_limit_refuses_clients_but_not_the_members_own_commands() {
+    let cluster = Cluster::builder().flag("--max-request-bytes=1").start().unwrap();
+    let refused = try_write(&cluster.endpoints()[0], "v").await.unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: request is too large");
+    assert_eq!(read(&cluster.endpoints()[0]).await, None);
+}
+
+#[tokio::test]
 async fn members_stop_and_restart_with_their_data() {
     let mut cluster = Cluster::start(3).unwrap();
     let endpoints = cluster.endpoints();

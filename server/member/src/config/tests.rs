@@ -39,6 +39,12 @@ fn the_response_budget_has_a_default_and_a_minimum() {
 }
 
 #[test]
+fn a_request_limit_of_zero_is_refused() {
+    assert!(refused("--max-request-bytes=0").contains("would refuse every write"));
+    assert_eq!(loaded("--max-request-bytes=1").0.limits.max_request_bytes, 1);
+}
+
+#[test]
 fn the_number_of_workers_is_automatic_or_bounded() {
     let workers = |flag| loaded(flag).0.worker_threads;
     assert_eq!(workers(""), crate::base::workers::default_count());

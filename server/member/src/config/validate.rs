@@ -100,7 +100,7 @@ pub(super) fn config(
         } else {
             advertise.client
         },
-        limits: limits(values),
+        limits: limits(values)?,
         keepalive: Keepalive {
             interval: non_zero(values.duration("grpc-keepalive-interval").length()),
             timeout: non_zero(values.duration("grpc-keepalive-timeout").length()),
@@ -320,15 +320,22 @@ fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {
     }))
 }
 
-fn limits(values: &Values) -> Limits {
+fn limits(values: &Values) -> Result<Limits, String> {
+    // etcd takes 0 literally too. It then refuses its own first write, and never serves.
+    if values.uint("max-request-bytes") == 0 {
+        return Err(
+            "--max-request-bytes=0 would refuse every write. Omit the flag, or give a size in bytes"
+                .to_owned(),
+        );
+    }
     let size = |name| usize::try_from(values.uint(name)).unwrap_or(usize::MAX);
-    Limits {
+    Ok(Limits {
         max_txn_ops: size("max-txn-ops"),
         max_request_bytes: size("max-request-bytes"),
         // As in gRPC for Go, 0 means no limit.
         max_concurrent_streams: u32::try_from(or_default(values.uint("max-concurrent-streams"), u64::MAX))
             .unwrap_or(u32::MAX),
-    }
+    })
 }
 
 fn listen(values: &Values) -> Result<Listen, String> {

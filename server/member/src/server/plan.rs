@@ -18,6 +18,10 @@ use crate::import::adoption::adopted;
 /// Pause between two attempts to resolve a name. Source: `retryInterval` in etcd's `netutil`.
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The least request size that the node accepts, in bytes. `--max-request-bytes` limits clients, and must not
+/// refuse the member's own commands, such as the one that publishes its name and URLs.
+const OWN_REQUEST_BYTES: usize = 4096;
+
 /// Reads or discovers `--initial-cluster`, and waits for the names of this member that do not resolve yet.
 pub(super) async fn initial_cluster(config: &Config) -> Result<Bootstrap, String> {
     let cluster = match &config.discovery {
@@ -64,7 +68,7 @@ pub(super) fn node_config(
         snapshot_catchup_entries: config.snapshot_catchup_entries,
         max_wals: config.max_wals,
         cache_bytes: config.cache_bytes,
-        max_request_bytes: config.limits.max_request_bytes,
+        max_request_bytes: config.limits.max_request_bytes.max(OWN_REQUEST_BYTES),
         warning_apply_duration: config.warning_apply_duration,
         joined: data_dir.has_joined(),
         force_new_cluster: config.membership.force_new_cluster,

@@ -125,7 +125,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("backend-batch-limit", Int, "0", OWN_CHECKPOINT, ""),
         flag("max-txn-ops", Uint, "128", Served,
             "Maximum number of comparisons, or of operations in one branch, of a transaction."),
-        flag("max-request-bytes", Uint, "1572864", Served, "Maximum size of a client request, in bytes."),
+        flag("max-request-bytes", Uint, "1572864", Served, "Maximum size of a client request, in bytes. 0 is refused."),
         flag("max-concurrent-streams", Uint32, "4294967295", Served,
             "Maximum number of concurrent streams per client connection."),
         flag("grpc-keepalive-min-time", Duration, "5s", WithoutEffect("client pings are not rate-limited"),
