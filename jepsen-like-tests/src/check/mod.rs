@@ -134,8 +134,7 @@ pub struct Limits {
     /// How long a lease may outlive TTL after the last change of leader.
     pub lease_late_after_leader: u64,
     /// Whether the header of a watch response may cover events that come later. etcd sends such headers to a
-    /// watcher that is more than 1,000 revisions behind, and releases before 0.7.0 to any watcher that
-    /// catches up.
+    /// watcher that is more than 1,000 revisions behind.
     pub allows_early_headers: bool,
 }
 

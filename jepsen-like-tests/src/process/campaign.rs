@@ -140,7 +140,7 @@ impl Campaign {
     /// How soon a write must succeed is Kelson's promise. etcd is only held to going on at all.
     fn limits(&self) -> Limits {
         let usual = Limits {
-            allows_early_headers: !self.server.is_kelson() || self.other_binary.is_some(),
+            allows_early_headers: !self.server.is_kelson(),
             ..Limits::default()
         };
         if self.server.is_kelson() {

@@ -124,11 +124,8 @@ pub enum Change {
     RemoveFollower(Upset),
     /// The leader appends a membership entry that reaches no follower, and is then cut off and deposed.
     LoseEntry,
-    /// An addition must be refused with an error that names this member, the only one that runs the old
-    /// release.
-    RefuseAddition(usize),
-    /// A downgrade to this feature level is enabled, and every member becomes ready for it.
-    Downgrade(u32),
+    /// A downgrade to the previous release is enabled, and every member becomes ready for it.
+    Downgrade,
 }
 
 /// What happens concurrently with a membership change.
@@ -197,8 +194,7 @@ impl Fault {
             Fault::Change(Change::Join(..)) => "join",
             Fault::Change(Change::Remove(_) | Change::RemoveLeader | Change::RemoveFollower(_)) => "remove",
             Fault::Change(Change::LoseEntry) => "lose-entry",
-            Fault::Change(Change::RefuseAddition(_)) => "refuse-addition",
-            Fault::Change(Change::Downgrade(_)) => "downgrade",
+            Fault::Change(Change::Downgrade) => "downgrade",
         }
     }
 
@@ -322,8 +318,7 @@ impl fmt::Display for Change {
             Change::RemoveLeader => write!(f, "the leader removed"),
             Change::RemoveFollower(upset) => write!(f, "a follower removed{}", with(upset)),
             Change::LoseEntry => write!(f, "the leader deposed with an unreplicated membership entry"),
-            Change::RefuseAddition(old) => write!(f, "an addition refused because of member {old}"),
-            Change::Downgrade(level) => write!(f, "a downgrade to level {level} enabled"),
+            Change::Downgrade => write!(f, "a downgrade enabled"),
         }
     }
 }

@@ -1,7 +1,5 @@
 //! The plan of a rolling upgrade and its rollback.
 
-use kelson_storage::feature_level::FeatureLevel;
-
 use super::fault::{Change, Fault, Shape, Target, Upset};
 use super::plan::{Plan, Step, Track};
 
@@ -9,18 +7,16 @@ const MEMBERS: usize = 3;
 
 /// Returns a plan that upgrades three members and takes them back in both supported ways.
 ///
-/// 1. Two members are upgraded. If the old release has feature level 1, an addition is refused because of the
-///    third. Both are rolled back.
-/// 2. All three are upgraded, which raises the feature level to the newest. A fourth member is added, and
-///    removed again.
-/// 3. All three are rolled back, after a downgrade if `old_level` is not the newest.
+/// 1. Two members are upgraded, and both are rolled back.
+/// 2. All three are upgraded. A fourth member is added, and removed again.
+/// 3. A downgrade is enabled, and all three are rolled back.
 ///
 /// After each replacement, leadership is transferred, and the leader is partitioned from its peers and later
 /// killed, so that every mix of releases holds elections. A member stays down long enough for the log to be
 /// purged past it, so that snapshots cross releases too. The seed decides the order of the members and which
 /// of them are stopped gracefully.
 #[must_use]
-pub fn plan(seed: u64, old_level: u32) -> Plan {
+pub fn plan(seed: u64) -> Plan {
     let step = |fault, lasts_ms| Step {
         rest_ms: 1_500,
         fault,
@@ -42,20 +38,11 @@ pub fn plan(seed: u64, old_level: u32) -> Plan {
     };
     let change = |change| [step(Fault::Change(change), 0)];
     let steps: Vec<Step> = swaps(0..2)
-        .chain(
-            change(Change::RefuseAddition((first + 2) % MEMBERS))
-                .into_iter()
-                .filter(|_| old_level == 1),
-        )
         .chain(swaps(3..5))
         .chain(swaps(6..9))
         .chain(change(Change::Join(MEMBERS, Upset::None)))
         .chain(change(Change::Remove(MEMBERS)))
-        .chain(
-            change(Change::Downgrade(old_level))
-                .into_iter()
-                .filter(|_| old_level < FeatureLevel::MAX.number()),
-        )
+        .chain(change(Change::Downgrade))
         .chain(swaps(9..12))
         .collect();
     Plan {
@@ -80,19 +67,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lower_level_needs_a_downgrade() {
-        for level in 1..=FeatureLevel::MAX.number() {
-            let downgrades = plan(1, level).any(|fault| matches!(fault, Fault::Change(Change::Downgrade(_))));
-            assert_eq!(downgrades, level < FeatureLevel::MAX.number());
-        }
-    }
-
-    #[test]
-    fn the_level_can_rise_only_once_and_falls_before_the_rollback() {
+    fn the_membership_changes_and_the_downgrade_happen_while_all_are_upgraded() {
         for seed in 0..12 {
             let mut is_upgraded = [false; MEMBERS];
             let mut counts = Vec::new();
-            for step in &plan(seed, 1).tracks[0].steps {
+            for step in &plan(seed).tracks[0].steps {
                 match step.fault {
                     Fault::Swap {
                         target: Target::One(member),
@@ -100,9 +79,6 @@ mod tests {
                     } => {
                         is_upgraded[member] ^= true;
                         counts.push(is_upgraded.iter().filter(|is| **is).count());
-                    }
-                    Fault::Change(Change::RefuseAddition(old)) => {
-                        assert_eq!((counts.last(), is_upgraded[old]), (Some(&2), false));
                     }
                     Fault::Change(_) => assert_eq!(is_upgraded, [true; MEMBERS]),
                     _ => {}

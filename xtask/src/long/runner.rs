@@ -59,23 +59,11 @@ impl Runner {
     }
 
     /// Returns the commands that upgrade from the newest release, in the end-to-end `scenarios` and by hand.
-    /// Then they upgrade from the first release, build release 0.2.0 and run the tests that need it.
     fn upgrade(&self, scenarios: &Scenarios) -> Vec<Command> {
-        let [rolling, from_first] = [self.release.as_str(), "0.1.0"].map(|release| {
-            let mut upgrade = self.xtask(&["upgrade", "--from", release, "--binary"]);
-            upgrade.arg(self.kelson());
-            upgrade
-        });
-        let old = self.root.join("target/upgrade/kelson-0.2.0");
-        let mut build_old = self.xtask(&["upgrade", "--from", "0.2.0", "--copy-to"]);
-        build_old.arg(&old);
-        let mut tests = cargo_test(
-            &["--test", "integration", "release_0_2_0", "--", "--ignored"],
-            &[],
-        );
-        tests.env("KELSON_0_2_0", old);
+        let mut rolling = self.xtask(&["upgrade", "--from", &self.release, "--binary"]);
+        rolling.arg(self.kelson());
         let mut commands = self.beside_release(scenarios);
-        commands.extend([rolling, from_first, build_old, tests]);
+        commands.push(rolling);
         commands
     }
 

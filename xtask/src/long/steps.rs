@@ -26,8 +26,7 @@ pub(super) enum Action {
     Reference(Scenarios),
     /// The tests of adoptions and shadows, with each older release of etcd.
     OldEtcd,
-    /// `cargo xtask upgrade` from the newest and the first release, the end-to-end tests that need the newest
-    /// release's binary, and the tests that need the binary of release 0.2.0.
+    /// `cargo xtask upgrade` from the newest release, and the end-to-end tests that need its binary.
     Upgrade(Scenarios),
     /// End-to-end tests on the server of the working tree.
     Scenarios(Scenarios),
@@ -158,7 +157,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "upgrade",
-        help: "rolling upgrades from the newest and the first release, kelson cluster, the package, and 0.2.0 (needs root, Go and micromamba)",
+        help: "upgrades from the newest release: rolling, with kelson cluster, and of the package (needs root, Go and micromamba)",
         action: Action::Upgrade(Scenarios {
             tests: &["e2e/cluster", "e2e/packages"],
             install: &["hosts", "etcd", "archive", "packages"],

@@ -50,8 +50,7 @@ impl Nemesis {
                     .await?
             }
             Change::LoseEntry => self.lose_entry(id).await?,
-            Change::RefuseAddition(old) => self.refuse_addition(old).await?,
-            Change::Downgrade(level) => self.downgrade(follower, level).await?,
+            Change::Downgrade => self.downgrade(follower).await?,
         };
         let (leader, members) = (self.settled_leader().await?, self.cluster.present());
         Ok(Effect {
@@ -269,36 +268,8 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Requests an addition through an upgraded member, first under the `old` leader and then under an
-    /// upgraded one.
-    async fn refuse_addition(&self, old: usize) -> Result<String> {
-        let (via, name) = (self.next_after(old), format!("{:x}", self.id(old)));
-        let spare = format!("http://{}", self.cluster.address(self.cluster.size() - 1));
-        let mut texts = Vec::new();
-        for leader in [old, self.next_after(via)] {
-            self.make_leader(leader).await?;
-            self.settled_leader().await?;
-            let Err(status) = self
-                .cluster
-                .admin(via)
-                .add_member(vec![spare.clone()], false)
-                .await
-            else {
-                bail!("a member was added while member {old} runs the old release");
-            };
-            ensure!(
-                status.code() == Code::FailedPrecondition && status.message().contains(&name),
-                "the error does not name member {name}: {status}"
-            );
-            texts.push(status.message().to_owned());
-        }
-        Ok(format!("{texts:?}"))
-    }
-
-    async fn downgrade(&self, via: usize, level: u32) -> Result<String> {
-        let target = kelson_storage::feature_level::FeatureLevel::of(level)
-            .ok_or_else(|| anyhow!("no level {level}"))?
-            .target_version();
+    async fn downgrade(&self, via: usize) -> Result<String> {
+        let target = "3.6.0";
         self.cluster.admin(via).enable_downgrade(target).await?;
         for member in self.cluster.present() {
             until("readiness for the downgrade", || async {
