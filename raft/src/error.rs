@@ -106,7 +106,7 @@ pub enum ChangeError {
     /// The member to replace is connected, so it has not lost its data.
     #[error("the member to replace is still running")]
     StillRunning,
-    /// The cluster's feature level does not allow the change. The text names the cause and the remedy.
+    /// A refusal that travels with its text, which names the cause and the remedy.
     #[error("{0}")]
     FeatureLevel(String),
     /// The deadline passed. The change may still be made.

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_storage::command::codec::{is_compressed, kinds, plain_bytes};
-use kelson_storage::command::{CommandId, Operation};
+use kelson_storage::command::CommandId;
+use kelson_storage::command::codec::plain_bytes;
 use kelson_storage::store::ResponseReads;
 use kelson_storage::store::outcome::Outcome;
 use tokio::sync::oneshot;
@@ -129,20 +129,6 @@ impl PendingProposals {
     /// Returns the number of commands from the oldest one without an outcome onward.
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
-    }
-
-    /// Whether a pending command needs feature level 3, because it is compressed or changes the archive's
-    /// timeline. A downgrade must wait for such commands, since older releases cannot decode them.
-    pub(crate) fn has_level_3(&self) -> bool {
-        let is_timeline = |bytes| {
-            matches!(
-                kinds(bytes).next_operation(),
-                Some((_, Operation::ArchiveTimeline))
-            )
-        };
-        self.slots
-            .iter()
-            .any(|slot| is_compressed(&slot.bytes) || is_timeline(&slot.bytes))
     }
 
     /// Returns how apply reads the response to `id`: not at all, unless a caller on this member still waits

@@ -130,8 +130,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: An upgrade or a downgrade is unfinished.
-          description: '{{ $labels.instance }} is at feature level {{ $value }}. Upgrade and start every member, or finish or cancel the downgrade.'
+          summary: An upgrade is unfinished.
+          description: '{{ $labels.instance }} is at feature level {{ $value }}. Start enough members for a quorum, and upgrade every member.'
       - alert: KelsonCheckpointsSlow
         expr: histogram_quantile(0.99, rate(kelson_disk_checkpoint_duration_seconds_bucket[5m])) > 4
         for: 10m

@@ -1,20 +1,18 @@
 //! [`Operator`]: changes the membership throughout a run, while the nemesis and the clients go on.
 //!
 //! It grows the cluster to five members, shrinks it to one, and repeats. In between it moves a member to a
-//! new URL, replaces a lost one, or enables and cancels a downgrade. Each change is sent to random members
-//! until it is made, and is accompanied by a fault of its own that changes the leader. The change in progress
-//! when the faults end must then complete.
+//! new URL, replaces a lost one, or lowers the feature level as the previous release can. Each change is sent
+//! to random members until it is made, and is accompanied by a fault of its own that changes the leader. The
+//! change in progress when the faults end must then complete.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use kelson_member::base::version::CLUSTER_VERSION;
 use kelson_raft::error::ChangeError;
 use kelson_raft::membership::MemberChange;
 use kelson_raft::node::Node;
 use kelson_storage::command::Command;
-use kelson_storage::feature_level::DOWNGRADE_VERSION;
+use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::testing::Random;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -75,7 +73,7 @@ impl Operator {
             match self.random.below(10) {
                 0 => self.move_member().await,
                 1 if self.members.len() >= 3 => self.replace().await,
-                2 => self.downgrade_and_cancel().await,
+                2 => self.lower_level().await,
                 _ if grows => self.grow().await,
                 _ => self.shrink().await,
             }
@@ -183,21 +181,25 @@ impl Operator {
         self.start_joiner(id).await;
     }
 
-    async fn downgrade_and_cancel(&mut self) {
-        self.set_version(DOWNGRADE_VERSION).await;
-        sleep(millis(&mut self.random, 3000)).await;
-        self.set_version(CLUSTER_VERSION).await;
-    }
-
-    /// Proposes a cluster version once. If a cancellation fails, the next change notices.
-    async fn set_version(&mut self, version: &str) {
-        let (member, version) = (self.any_member(), version.to_owned());
-        let propose = async |node: Node| node.propose(Command::ClusterVersion { version }).await;
+    /// Logs what the previous release logs for a downgrade to level 1, 2 or 3. The members raise the level
+    /// again by themselves.
+    async fn lower_level(&mut self) {
+        let (marker, level) = [
+            ("3.6.0", FeatureLevel::One),
+            ("3.7.2", FeatureLevel::Two),
+            ("3.7.3", FeatureLevel::Three),
+        ][self.random.below(3) as usize];
+        let (member, version) = (self.any_member(), marker.to_owned());
+        let propose = async move |node: Node| {
+            node.propose(Command::ClusterVersion { version }).await?;
+            node.propose(Command::SetFeatureLevel { level }).await
+        };
         on_member(&self.cluster, member, propose).await;
+        sleep(millis(&mut self.random, 3000)).await;
     }
 
     /// Sends `change` to random members until it is made.
-    async fn make(&mut self, mut change: MemberChange) {
+    async fn make(&mut self, change: MemberChange) {
         self.cluster.inner.trace.note(|| format!("{change:?}"));
         let mut is_first = true;
         loop {
@@ -222,14 +224,6 @@ impl Operator {
                 (Some(Err(ChangeError::IdExists)), _)
                 | (Some(Err(ChangeError::NotFound)), MemberChange::Remove { .. })
                 | (Some(Err(ChangeError::NotLearner)), MemberChange::Promote { .. }) => break,
-                // After a downgrade the lost member itself keeps the level down, until it is removed.
-                (Some(Err(ChangeError::FeatureLevel(_))), MemberChange::Replace { old, id, peer_urls }) => {
-                    let (removal, id, peer_urls) =
-                        (MemberChange::Remove { id: *old }, *id, peer_urls.clone());
-                    self.make_boxed(removal).await;
-                    change = MemberChange::AddVoter { id, peer_urls };
-                }
-                (Some(Err(ChangeError::FeatureLevel(_))), _) => self.set_version(CLUSTER_VERSION).await,
                 (
                     Some(Err(
                         ChangeError::Timeout
@@ -250,10 +244,6 @@ impl Operator {
             sleep(4 * POLL_EVERY).await;
         }
         self.changes.made += 1;
-    }
-
-    fn make_boxed(&mut self, change: MemberChange) -> BoxFuture<'_, ()> {
-        Box::pin(self.make(change))
     }
 
     /// Waits until some member has applied the names of exactly the expected members, all of them voters, and

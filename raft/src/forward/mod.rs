@@ -51,8 +51,8 @@ use kelson_proto::peer;
 use kelson_storage::command::{Command, CommandId, Proposal, codec};
 use kelson_storage::limits::BATCH_BYTES_MAX;
 use kelson_storage::revision::LogPosition;
+use kelson_storage::store::ResponseReads;
 use kelson_storage::store::outcome::Outcome;
-use kelson_storage::store::{ResponseReads, StoreReader};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -128,7 +128,6 @@ pub(crate) struct Forwarder {
     request_timeout: Duration,
     election_timeout: Duration,
     proposal_bytes_max: usize,
-    store: StoreReader,
     /// `None` if this member does not compress.
     compressor: Option<codec::Compressor>,
     stopping: AtomicBool,
@@ -147,7 +146,6 @@ pub(crate) struct ForwarderParts {
     pub(crate) request_timeout: Duration,
     pub(crate) election_timeout: Duration,
     pub(crate) max_request_bytes: usize,
-    pub(crate) store: StoreReader,
     pub(crate) compresses: bool,
 }
 
@@ -184,7 +182,6 @@ impl Forwarder {
             request_timeout: parts.request_timeout,
             election_timeout: parts.election_timeout,
             proposal_bytes_max: proposal_bytes_max(parts.max_request_bytes),
-            store: parts.store,
             compressor: parts.compresses.then(codec::Compressor::default),
             stopping: AtomicBool::new(false),
             is_open: watch::Sender::new(false),
@@ -223,10 +220,11 @@ impl Forwarder {
         if plain_bytes > self.proposal_bytes_max {
             return Err(ProposeError::TooLarge);
         }
-        let compressed = match &self.compressor {
-            Some(compressor) if self.store.allows_compression() => compressor.compress(&bytes),
-            _ => None,
-        };
+        if let Some(compressor) = &self.compressor
+            && let Some(compressed) = compressor.compress(&bytes)
+        {
+            bytes = compressed;
+        }
         let wait = {
             let mut pending = self.pending.lock();
             if self.is_stopping() {
@@ -234,13 +232,6 @@ impl Forwarder {
             }
             if !pending.has_capacity(plain_bytes) {
                 return Err(ProposeError::TooManyRequests);
-            }
-            // Check again under the lock. A downgrade takes the same lock to look for pending compressed
-            // commands, and must not miss one that is queued after its check.
-            if let Some(compressed) = compressed
-                && self.store.allows_compression()
-            {
-                bytes = compressed;
             }
             // The id is taken and the command is queued under one lock. Two commands could otherwise get the
             // same id, and one caller would receive the other's outcome.

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::StoreReader;
 use kelson_storage::{cover, mutant};
@@ -15,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::rules::{Role, Roster, quorum};
-use super::{MemberChange, Request, Response, level};
+use super::{MemberChange, Request, Response};
 use crate::error::ChangeError;
 use crate::health::ElectionReason;
 use crate::leader::read_index::LeaderReads;
@@ -95,14 +94,6 @@ impl MemberChanges {
             return Ok(None);
         }
         let change = &request.change;
-        // Release 0.1.0 can apply a removal, and without one a dead member would block the upgrade for ever.
-        if !matches!(change, MemberChange::Remove { .. }) && !self.has_level_2() {
-            // A new leader may not have applied the level yet, or the end of a downgrade.
-            if self.committed_roster().await.is_none() {
-                return Ok(None);
-            }
-            self.require_level_2().await?;
-        }
         if let MemberChange::Promote { id } = *change
             && Role::of(self.effective().membership(), id) == Some(Role::Learner)
             && !self.catches_up(id).await
@@ -143,25 +134,6 @@ impl MemberChanges {
             }
             tokio::time::sleep(REFUSED_PAUSE).await;
         }
-    }
-
-    fn has_level_2(&self) -> bool {
-        self.store.feature_level() >= FeatureLevel::Two && !self.store.is_downgrading()
-    }
-
-    /// Waits briefly for level 2, which a new or just upgraded cluster is about to reach.
-    async fn require_level_2(&self) -> Result<(), ChangeError> {
-        let mut applied = self.applied.clone();
-        let decided = async {
-            while !self.has_level_2() && !self.store.is_downgrading() && applied.changed().await.is_ok() {}
-        };
-        // The level decides, whether or not the time has run out.
-        let _ = timeout(2 * self.election_timeout, decided).await;
-        if self.has_level_2() {
-            return Ok(());
-        }
-        Err(level::obstacle(&self.store, &self.context)
-            .map_or(ChangeError::Timeout, ChangeError::FeatureLevel))
     }
 
     /// Returns the roster once the effective membership is committed and applied, or `None` if a quorum does

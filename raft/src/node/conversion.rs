@@ -1,5 +1,5 @@
 //! [`Conversion`]: the task that brings the database and the log into the member's encoding, after an
-//! upgrade, a change of the flags or keys, or for a downgrade.
+//! upgrade, an adoption, or a change of the flags or keys.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! This folder also holds the tasks that use several layers: log purging (`purge.rs`), the state hash
 //! comparison (`consistency.rs`), the contact with every peer (`gossip.rs`, `contact.rs`,
 //! `delivery_probe.rs`, `roll_call.rs`, `test_dial.rs`), the effects of applied membership changes
-//! (`roster.rs`) and of the feature level (`downgrade.rs`), a joiner's progress reports (`catch_up.rs`), the
+//! (`roster.rs`), a joiner's progress reports (`catch_up.rs`), the
 //! free space (`space.rs`), and the choice of the session in command ids (`session.rs`).
 
 mod catch_up;
@@ -13,7 +13,6 @@ mod contact;
 mod conversion;
 mod core;
 mod delivery_probe;
-mod downgrade;
 mod gossip;
 mod leases;
 mod missing_files;
@@ -30,7 +29,7 @@ mod test_dial;
 mod unapplied;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -134,7 +133,6 @@ pub(crate) struct Inner {
     holds: Arc<Holds>,
     pub(crate) threads: Mutex<Option<Threads>>,
     pub(crate) changes: Arc<ChangeOrigin>,
-    pub(crate) is_ready_to_downgrade: Arc<AtomicBool>,
     /// The key that encrypts new data.
     pub(crate) key: Option<KeyId>,
 }
@@ -494,15 +492,11 @@ impl Node {
         self.inner.changes.local.context.directory.reachability()
     }
 
-    /// Returns what keeps the cluster from feature level 2 and how to remove it, as far as this member can
-    /// tell.
-    pub fn feature_level_obstacle(&self) -> Option<String> {
-        level::obstacle(self.reader(), &self.inner.changes.local.context)
-    }
-
-    /// Whether a downgrade is enabled and release 0.1.0 can open this member's files.
-    pub fn is_ready_to_downgrade(&self) -> bool {
-        self.inner.is_ready_to_downgrade.load(Ordering::Relaxed)
+    /// Waits until the cluster is at the feature level that all features of the previous release need. That
+    /// takes a quorum. It also returns when the node stops.
+    pub async fn reach_baseline_level(&self) {
+        let mut applied = self.inner.applied.clone();
+        while level::step_to_baseline(self.reader()).is_some() && applied.changed().await.is_ok() {}
     }
 
     /// Transfers leadership to `target` and waits until this member sees it as the leader.

@@ -54,7 +54,7 @@ async fn only_the_previous_minor_version_is_a_target() {
                 "etcdserver: wrong downgrade target version format",
             );
         }
-        for version in ["3.5", "3.7", "3.8", "2.6"] {
+        for version in ["3.5", "3.7", "3.8", "2.6", "0.2", "0.3"] {
             assert_refused(
                 client.downgrade(action, version).await,
                 Code::InvalidArgument,

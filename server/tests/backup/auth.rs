@@ -2,11 +2,11 @@
 //! it.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Child;
 
 use futures::{StreamExt, stream};
-use kelson_launcher::{Member, Page, command_in, eventually, outcome};
+use kelson_launcher::{Member, command_in, eventually};
 use kelson_proto::etcdserverpb as pb;
 use tonic::transport::Channel;
 
@@ -276,51 +276,4 @@ async fn enabling_auth_keeps_the_watch_of_a_permitted_user() {
             assert_eq!(watch.receives(&member, "after").await, server != kelson());
         }
     }
-}
-
-#[tokio::test]
-#[ignore = "needs etcd"]
-async fn the_manuals_downgrades_reach_their_levels() {
-    let page = Page::new(include_str!("../../../docs/upgrades.md"), "sh");
-    let scratch = tempfile::tempdir().unwrap();
-    let [mut member] = cluster(scratch.path(), "m");
-    member.start(&kelson(), &["--bcrypt-cost=4"]);
-    member.ready().await;
-    let reaches = async |level| {
-        let is_there = async || member.metric("kelson_cluster_feature_level").await == level;
-        eventually(&format!("level {level}"), is_there).await;
-    };
-    let follow = async |name, level, version| {
-        let mut shell = command_in(Path::new("/bin/sh"), &member.scratch);
-        shell
-            .args(["-euc", page.block(name)])
-            .env("PATH", kelson().parent().unwrap());
-        shell.envs([
-            ("ETCDCTL_ENDPOINTS", &*member.client_url),
-            ("ETCDCTL_USER", "root:r00t"),
-        ]);
-        outcome(&mut shell).unwrap();
-        reaches(level).await;
-        let status = || etcdctl(&member, "--user root:r00t endpoint status -w fields").unwrap();
-        let expected = format!(r#""StorageVersion" : "{version}""#);
-        eventually(&expected, async || status().contains(&expected)).await;
-        etcdctl(&member, "--user root:r00t downgrade cancel").unwrap();
-        reaches(4).await;
-    };
-    reaches(4).await;
-    enable(&member);
-    follow("To 0.3.0 1", 3, "0.3.0").await;
-    follow("To 0.2.0 1", 2, "0.2.0").await;
-    for line in [
-        "auth disable",
-        "user delete root",
-        "user delete app",
-        "user delete certified",
-        "role delete app",
-        "role delete root",
-    ] {
-        etcdctl(&member, &format!("--user root:r00t {line}")).unwrap();
-    }
-    follow("To 0.1.0 1", 1, "3.6.0").await;
-    page.assert_all_used();
 }

@@ -3,7 +3,7 @@
 //! The ignored tests need etcd: set `KELSON_ETCD_DIR` to a directory with `etcd`, `etcdctl` and `etcdutl`,
 //! and pass `--ignored`. `.ci/fetch-etcd reference` builds those of etcd 3.7 in `target/peers`. The tests
 //! named `*any_version*` also run with 3.4 to 3.6, which `.ci/fetch-etcd old` puts in `target/peers/3.4` and
-//! so on. The one named `release_0_2_0*` needs that binary in `KELSON_0_2_0` instead. Those in `archive/`
+//! so on. Those in `archive/`
 //! also need the programs that `.ci/fetch-archive-tools` puts in `target/peers`.
 
 mod adoption;

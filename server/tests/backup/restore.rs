@@ -115,19 +115,6 @@ async fn history_finds_the_revision_to_roll_back_to() {
     assert_eq!((restored.revision, restored.compact_revision), (bumped, bumped));
     let client = Client::of(&copy[0]).await;
     assert_eq!(client.put("next", b"v", 0).await, bumped + 1);
-    let validate = pb::DowngradeRequest {
-        action: 0,
-        version: "3.6".to_owned(),
-    };
-    let refused = eventually("the refusal", async || {
-        let refusal = client
-            .maintenance()
-            .downgrade(validate.clone())
-            .await
-            .unwrap_err();
-        refusal.message().contains("revision bump").then_some(())
-    });
-    refused.await;
     let expected = client.state().await;
     copy[0].kill();
     start_all(&mut copy, &kelson(), &[]).await;

@@ -7,7 +7,7 @@ use kelson_launcher::{Member, command, eventually};
 
 use crate::backup::data::Client;
 use crate::backup::member::{cluster, start_all};
-use crate::backup::tools::{kelson, run, shell};
+use crate::backup::tools::{kelson, run};
 
 /// Runs a command of `kelson` on the directories of `member`, or on the kept directory `kept` among them.
 fn tool(member: &Member, kept: &str, line: &str) -> Result<String, String> {
@@ -106,53 +106,6 @@ async fn a_member_that_was_forced_out_cannot_leave() {
     let refusal = tool(removed, "", "leave").unwrap_err();
     assert!(refusal.contains("member/was-removed"), "{refusal}");
     tool(survivor, "", "leave").unwrap();
-}
-
-#[tokio::test]
-async fn without_a_history_id_a_snapshot_must_continue_the_members_keys() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut members = cluster::<1>(scratch.path(), "m");
-    start_all(&mut members, &kelson(), &[]).await;
-    let [mut member] = members;
-    let downgrade = async || {
-        let request = kelson_proto::etcdserverpb::DowngradeRequest {
-            action: 1,
-            version: "0.3".to_owned(),
-        };
-        let mut client =
-            kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient::new(member.channel().await);
-        client.downgrade(request).await.is_ok()
-    };
-    eventually("the downgrade", downgrade).await;
-    eventually("level 3", async || {
-        member.metric("kelson_cluster_feature_level").await == 3
-    })
-    .await;
-    member.stop().await;
-    let name = member.name.clone();
-    shell(scratch.path(), &format!("cp -a {name} fork"));
-    // Each file is from a run on a copy of the fork. A restart adds to the term, and no key.
-    for (file, value, puts, starts) in [
-        ("other", "b", 4, 3),
-        ("shorter", "a", 1, 3),
-        ("newer", "a", 3, 3),
-        ("own", "a", 2, 1),
-    ] {
-        shell(scratch.path(), &format!("rm -r {name}; cp -a fork {name}"));
-        for start in 0..starts {
-            start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
-            for _ in 0..if start == 0 { puts } else { 0 } {
-                Client::of(&member).await.put("k", value.as_bytes(), 0).await;
-            }
-            member.stop().await;
-        }
-        tool(&member, "", &format!("snapshot export {file}.db")).unwrap();
-    }
-    for file in ["other", "shorter"] {
-        let refusal = tool(&member, "", &format!("leave {file}.db")).unwrap_err();
-        assert!(refusal.contains("another history"), "{refusal}");
-    }
-    tool(&member, "", "leave newer.db").unwrap();
 }
 
 #[tokio::test]

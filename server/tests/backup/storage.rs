@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use kelson_launcher::{Member, Page, command_in, eventually, outcome};
 use kelson_proto::etcdserverpb as pb;
-use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use crate::backup::data::{Client, save, state};
 use crate::backup::member::{cluster, start_all};
@@ -90,15 +89,6 @@ async fn status(member: &Member) -> pb::StatusResponse {
     response.expect("a status").into_inner()
 }
 
-async fn downgrade(member: &Member, action: DowngradeAction) -> Result<(), tonic::Status> {
-    let (action, version) = (action.into(), "0.2".to_owned());
-    let mut client = Client::of(member).await.maintenance();
-    client
-        .downgrade(pb::DowngradeRequest { action, version })
-        .await
-        .map(drop)
-}
-
 async fn defragment(member: &Member) {
     let mut client = Client::of(member).await.maintenance();
     client
@@ -151,8 +141,6 @@ async fn an_encrypted_member_never_writes_plaintext_and_a_wrong_key_changes_noth
     member.start(&kelson(), &["--encryption-key-command=cat keys"]);
     member.ready().await;
     plant(&member, 120).await;
-    let refusal = downgrade(&member, DowngradeAction::Enable).await.unwrap_err();
-    assert!(refusal.message().contains("turn it off"), "{refusal}");
     let expected = state(&member).await;
     save(&member, "saved.db").await;
     member.kill();
@@ -309,11 +297,12 @@ async fn an_idle_member_deletes_the_log_that_its_database_covers() {
     eventually("a single segment", async || segments() == 1).await;
 }
 
-/// Upgrades three members that `old` has filled, and takes them back. `flags` make `old` store plain rows.
-async fn upgrade_and_downgrade(old: &Path, flags: &[&str]) {
+#[tokio::test]
+async fn plain_rows_are_compressed_in_the_background_and_converted_back() {
+    const PLAIN: &[&str] = &["--compression=false"];
     let scratch = tempfile::tempdir().expect("scratch space");
     let mut members = cluster::<3>(scratch.path(), "m");
-    start_all(&mut members, old, flags).await;
+    start_all(&mut members, &kelson(), PLAIN).await;
     plant(&members[0], 400).await;
     for member in &mut members {
         restart(member, &[]).await;
@@ -324,29 +313,10 @@ async fn upgrade_and_downgrade(old: &Path, flags: &[&str]) {
         member.logs(CONVERTED).await;
         assert!(file_bytes(member) < status(member).await.db_size_in_use / 4);
     }
-    downgrade(&members[0], DowngradeAction::Enable)
-        .await
-        .expect("a downgrade");
-    for member in &members {
-        member.logs("The server is ready to downgrade").await;
-        assert!(file_bytes(member) > status(member).await.db_size_in_use);
-    }
     for member in &mut members {
-        member.kill();
-        member.start(old, flags);
-        member.ready().await;
+        restart(member, PLAIN).await;
+        member.logs(CONVERTED).await;
+        assert!(file_bytes(member) > status(member).await.db_size_in_use);
         assert_eq!(state(member).await, expected);
     }
-}
-
-#[tokio::test]
-async fn plain_rows_are_compressed_in_the_background_and_a_downgrade_converts_them_back() {
-    upgrade_and_downgrade(&kelson(), &["--compression=false"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs release 0.2.0"]
-async fn release_0_2_0_opens_what_a_downgrade_has_converted_back() {
-    let old = std::env::var("KELSON_0_2_0").expect("KELSON_0_2_0 names the binary");
-    upgrade_and_downgrade(Path::new(&old), &[]).await;
 }

@@ -174,7 +174,7 @@ async fn a_downgrade_and_settings_that_differ_or_are_unsafe_are_advice() {
     advises(&cluster, &[]).await;
     let client = cluster.client(0);
     eventually("the downgrade", async || {
-        client.downgrade(Enable, "0.3").await.ok()
+        client.downgrade(Enable, "3.6").await.ok()
     })
     .await;
     advises(&cluster, &["downgrade"]).await;

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kelson_launcher::{Member, command_in, copy, eventually, outcome};
-use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::{Cancel, Enable};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -289,36 +288,6 @@ async fn a_member_that_was_down_while_the_id_changed_returns() {
     assert_eq!(value(&cluster, 2).await, "with the new id");
     stop(&mut cluster, [2]).await;
     assert_eq!(ids_logged(&cluster, 2), 2);
-}
-
-#[tokio::test]
-async fn a_downgrade_to_level_3_clears_the_id_and_its_end_sets_another() {
-    let mut cluster = start(&[]).await;
-    cluster
-        .client(0)
-        .downgrade(Enable, "0.3")
-        .await
-        .expect("the job starts");
-    cluster.wait_for_line(2, "The server is ready to downgrade").await;
-    assert_eq!(
-        cluster.status(2).await.expect("a status").storage_version,
-        "0.3.0"
-    );
-    stop(&mut cluster, [2]).await;
-    assert_eq!(ids_logged(&cluster, 2), 0);
-
-    cluster.spawn(2);
-    cluster.wait_until_healthy().await;
-    cluster
-        .client(0)
-        .downgrade(Cancel, "")
-        .await
-        .expect("the job ends");
-    cluster.wait_for_metric(2, LEVEL, 4).await;
-    cluster.client(2).put("k", "at level 4 again").await;
-    cluster.client(2).put("k", "after the id").await;
-    stop(&mut cluster, [2]).await;
-    assert_eq!(ids_logged(&cluster, 2), 1);
 }
 
 #[tokio::test]

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kelson_launcher::eventually;
-use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction::Enable;
 
 use crate::cluster::members::Members;
 use crate::cluster::offline::lines;
@@ -93,21 +92,4 @@ async fn the_gate_turns_checkpoints_off() {
     let (mut cluster, _) = with_idle_lease(&["--feature-gates=LeaseCheckpoint=false"]).await;
     (0..MEMBERS).for_each(|member| cluster.kill(member));
     assert_eq!(logged_checkpoints(&cluster, 0), 0);
-}
-
-#[tokio::test]
-async fn a_downgrade_ends_the_checkpoints() {
-    let (mut cluster, lease) = with_idle_lease(&[]).await;
-    cluster.client(0).downgrade(Enable, "0.2").await.unwrap();
-    for member in 0..MEMBERS {
-        cluster
-            .wait_for_line(member, "The server is ready to downgrade")
-            .await;
-    }
-    assert_eq!(renew(&cluster, 0, lease, None).await, TTL);
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    (0..MEMBERS).for_each(|member| cluster.kill(member));
-    for member in 0..MEMBERS {
-        assert_eq!(logged_checkpoints(&cluster, member), 0);
-    }
 }

@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use kelson_launcher::{command, outcome};
+use kelson_launcher::{command, copy, outcome};
+use kelson_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use crate::KELSON;
 use crate::released::fixtures::{Fixtures, database};
@@ -65,4 +66,43 @@ async fn a_restore_and_an_adoption_keep_the_hashes_that_the_release_served() {
         let member = Running::start(KELSON, &data_dir).await;
         assert_eq!(hashes(&report(&member).await), expected, "{}", data_dir.display());
     }
+}
+
+/// The directory `killed` of release 0.1.0 continues `stopped`, and has no history id.
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
+async fn without_a_history_id_a_snapshot_must_continue_the_members_keys() {
+    let fixtures = Fixtures::unpack();
+    let run = |words: &[&str], file: &str, data_dir: &Path| {
+        let mut kelson = command(KELSON);
+        kelson.args(words).arg(fixtures.path(file).with_extension("db"));
+        outcome(kelson.arg("--data-dir").arg(data_dir))
+    };
+    for (name, source, puts) in [
+        ("other", "stopped", 30),
+        ("shorter", "stopped", 0),
+        ("newer", "killed", 1),
+    ] {
+        let data_dir = fixtures.path(name);
+        copy(&fixtures.path(source), &data_dir);
+        // Each start adds to the term, so that the position is no reason for a refusal.
+        for _ in 0..2 {
+            Running::start(KELSON, &data_dir).await.stop().await;
+        }
+        let member = Running::start(KELSON, &data_dir).await;
+        for alarm in member.alarm(AlarmAction::Get, 0).await {
+            member.alarm(AlarmAction::Deactivate, alarm.member_id).await;
+        }
+        for _ in 0..puts {
+            member.put("k", name, 0).await;
+        }
+        member.stop().await;
+        run(&["snapshot", "export"], name, &data_dir).unwrap();
+    }
+    let own = fixtures.path("killed");
+    for name in ["other", "shorter"] {
+        let refusal = run(&["leave"], name, &own).unwrap_err();
+        assert!(refusal.contains("another history"), "{refusal}");
+    }
+    run(&["leave"], "newer", &own).unwrap();
 }

@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::feature_level::FeatureLevel;
-
 /// A password hash or a key. `Debug` does not show it, so it cannot reach a log by accident.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(Bytes);
@@ -180,14 +178,6 @@ pub enum AuthChange {
 }
 
 impl AuthChange {
-    /// Returns the lowest feature level whose releases can decode this change.
-    pub fn feature_level(&self) -> FeatureLevel {
-        match self {
-            Self::DiscardTokenKey | Self::UserSetPassword { .. } => FeatureLevel::Three,
-            _ => FeatureLevel::Two,
-        }
-    }
-
     /// Whether it concerns only the key of simple tokens. Members propose such a change by themselves; no RPC
     /// does.
     pub(crate) fn is_about_token_key(&self) -> bool {

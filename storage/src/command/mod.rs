@@ -65,12 +65,12 @@ pub enum Command {
         /// E.g. `3.7.0`.
         version: String,
     },
-    /// Raises the cluster's feature level or, during a downgrade, lowers it. Release 0.1.0 cannot decode it.
+    /// Raises the cluster's feature level. In the log of an earlier release it can also lower the level.
     SetFeatureLevel {
         /// The new level.
         level: FeatureLevel,
     },
-    /// Changes users, roles or the auth switch. It needs [`AuthChange::feature_level`].
+    /// Changes users, roles or the auth switch. It needs feature level 2.
     Auth(Box<AuthChange>),
     /// A command of an identified user. Any other is anonymous, and apply rejects it if it needs a
     /// permission. It needs feature level 2.
@@ -218,20 +218,6 @@ impl Command {
         match self {
             Self::AsUser { actor, .. } => Some(actor),
             _ => None,
-        }
-    }
-
-    /// Returns the lowest feature level whose releases can decode this command.
-    pub fn feature_level(&self) -> FeatureLevel {
-        match self {
-            Self::SetFeatureLevel { level } => FeatureLevel::Two.max(*level),
-            Self::Auth(change) => change.feature_level(),
-            Self::AsUser { command, .. } => FeatureLevel::Two.max(command.feature_level()),
-            Self::QuotaExceeded { .. } | Self::CheckpointLeases { .. } | Self::Timeline(_) => {
-                FeatureLevel::Three
-            }
-            Self::SetHistoryId { .. } => FeatureLevel::Four,
-            _ => FeatureLevel::One,
         }
     }
 }

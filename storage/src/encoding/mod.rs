@@ -11,7 +11,7 @@ pub(crate) use self::keys::{Key, Purpose, TAG_BYTES};
 /// How new data is stored. The default compresses and does not encrypt.
 #[derive(Clone, Debug)]
 pub struct Encoding {
-    /// Whether rows and commands are compressed where the feature level allows it.
+    /// Whether rows and commands are compressed.
     pub compresses: bool,
     /// The keys of encryption at rest.
     pub keys: Keyring,

@@ -13,7 +13,7 @@ use crate::command::{
 };
 use crate::disk::Disk;
 use crate::error::Fault;
-use crate::feature_level::{DOWNGRADE_VERSION, FeatureLevel};
+use crate::feature_level::FeatureLevel;
 use crate::key_value::KeyValue;
 use crate::limits::{CacheBudget, LEASE_TTL_SECONDS_MAX};
 use crate::revision::{LogPosition, Revision};
@@ -387,7 +387,7 @@ fn a_bump_row_prevents_a_downgrade() {
         run(
             &mut store,
             Command::ClusterVersion {
-                version: DOWNGRADE_VERSION.into(),
+                version: "3.6.0".into(),
             },
         );
         run(

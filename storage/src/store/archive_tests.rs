@@ -14,7 +14,7 @@ use crate::command::{AlarmAction, AlarmKind, Command, DeleteRange, Put, Timeline
 use crate::disk::read_only::ReadOnlyDisk;
 use crate::error::Rejected;
 use crate::etcd::{Database, Export, Merge};
-use crate::feature_level::{DOWNGRADE_VERSION_OF_LEVEL_2, FeatureLevel};
+use crate::feature_level::FeatureLevel;
 use crate::testing::Random;
 
 const START_MS: u64 = 1_000_000;
@@ -233,7 +233,7 @@ fn a_restart_continues_only_at_a_boundary_and_stale_changes_have_no_effect() {
     assert!(seal(&mut fixture).is_empty());
     assert_eq!(seal(&mut fixture).len(), 1);
 
-    let version = DOWNGRADE_VERSION_OF_LEVEL_2.to_owned();
+    let version = "3.7.2".to_owned();
     fixture.run(Command::ClusterVersion { version }).unwrap();
     assert_eq!(
         (reader.timeline(), fixture.run(begin(8, 0))),

@@ -72,7 +72,6 @@ use crate::archive::Feed;
 use crate::command::CommandId;
 use crate::disk::Disk;
 use crate::error::{Fault, Rejected};
-use crate::feature_level::FeatureLevel;
 use crate::limits::CacheBudget;
 use crate::member::MemberRecord;
 use crate::mutant;
@@ -219,7 +218,7 @@ struct Shared {
     /// These four fields are copies of state that every write request checks. Reading a copy does not wait
     /// for the state lock, which apply may hold.
     is_auth_enabled: AtomicBool,
-    allows_compression: AtomicBool,
+    allows_archive: AtomicBool,
     has_timeline: AtomicBool,
     projected_size: ProjectedSize,
     tables: RwLock<Arc<Tables>>,
@@ -239,8 +238,8 @@ impl Shared {
     fn copy_switches(&self, state: &state::State) {
         self.is_auth_enabled
             .store(state.auth.is_enabled(), Ordering::Release);
-        self.allows_compression
-            .store(state.allows_compression(), Ordering::Release);
+        self.allows_archive
+            .store(state.allows_archive(), Ordering::Release);
         self.has_timeline
             .store(state.timeline.is_some(), Ordering::Release);
     }
@@ -291,7 +290,7 @@ impl Store {
             shared: Arc::new(Shared {
                 entry: Mutex::new(None),
                 is_auth_enabled: state.auth.is_enabled().into(),
-                allows_compression: state.allows_compression().into(),
+                allows_archive: state.allows_archive().into(),
                 has_timeline: state.timeline.is_some().into(),
                 feed: Feed::default(),
                 projected_size: ProjectedSize::of(&state),
@@ -456,9 +455,6 @@ impl Store {
             state.check_follows(at);
             if let Some(time_ms) = stamp.take() {
                 state.stamp_entry(time_ms);
-            }
-            if batch.is_compressed || batch.stamp.is_some() {
-                state.newest_entries.insert(FeatureLevel::Three, at.index);
             }
             if !is_long {
                 state.locate(next.iter().flatten().map(|proposal| &proposal.command));

@@ -160,13 +160,6 @@ impl StoreReader {
         Arc::clone(&self.shared.state.lock().auth)
     }
 
-    /// The present users and roles, and the feature level at the same log position, which decides the kind of
-    /// token.
-    pub fn auth_and_level(&self) -> (Arc<Auth>, FeatureLevel) {
-        let state = self.shared.state.lock();
-        (Arc::clone(&state.auth), state.feature_level)
-    }
-
     /// [`Auth::version`] of the present users and roles.
     pub fn auth_version(&self) -> u64 {
         self.shared.state.lock().auth.version()
@@ -229,9 +222,9 @@ impl StoreReader {
         self.shared.state.lock().feature_level
     }
 
-    /// Whether the data was restored with a revision bump. Release 0.1.0 cannot read such a state, so it
-    /// rules out a downgrade.
-    pub fn has_bump_row(&self) -> bool {
+    /// Whether the data was restored with a revision bump.
+    #[cfg(test)]
+    pub(crate) fn has_bump_row(&self) -> bool {
         self.shared.state.lock().bump_row.is_some()
     }
 
@@ -240,10 +233,11 @@ impl StoreReader {
         self.shared.state.lock().downgrade_target()
     }
 
-    /// Whether a downgrade to a level below `level` is enabled, so that the features of `level` must not be
-    /// used.
-    pub fn is_leaving(&self, level: FeatureLevel) -> bool {
-        self.shared.state.lock().is_leaving(level)
+    /// Whether a downgrade is enabled, and the previous release can open this member's files.
+    pub fn suits_previous_release(&self) -> bool {
+        let state = self.shared.state.lock();
+        state.downgrade_target() == Some(FeatureLevel::BASELINE)
+            && state.feature_level <= FeatureLevel::BASELINE
     }
 
     /// The id of the cluster's history; `None` below feature level 4, and until a leader has set it.
@@ -251,40 +245,14 @@ impl StoreReader {
         self.shared.state.lock().history_id
     }
 
-    /// Whether a downgrade to level 1 is enabled. The level then falls to 1, and features of level 2 must be
-    /// refused.
-    pub fn is_downgrading(&self) -> bool {
-        self.shared.state.lock().is_downgrading()
-    }
-
-    /// The index of the newest entry that release 0.1.0 cannot decode, among those applied since the store
-    /// was opened or replaced.
-    pub fn newest_level_2_entry(&self) -> Option<u64> {
-        self.newest_entry_above(FeatureLevel::One)
-    }
-
-    /// The index of the newest entry that a release of `level` cannot decode, among those applied since the
-    /// store was opened or replaced.
-    pub fn newest_entry_above(&self, level: FeatureLevel) -> Option<u64> {
-        let state = self.shared.state.lock();
-        let above = state.newest_entries.iter().filter(|(needed, _)| **needed > level);
-        above.map(|(_, index)| *index).max()
-    }
-
     /// The cluster version, as `major.minor.0`; `None` until it is set.
     pub fn cluster_version(&self) -> Option<String> {
         self.shared.state.lock().cluster_version.clone()
     }
 
-    /// Whether the cluster accepts compressed commands. It takes no lock.
-    pub fn allows_compression(&self) -> bool {
-        self.shared.allows_compression.load(Ordering::Acquire)
-    }
-
-    /// Whether the cluster may have a timeline, which takes the same feature level as compression. It takes
-    /// no lock.
+    /// Whether the feature level allows a timeline. It takes no lock.
     pub fn allows_archive(&self) -> bool {
-        self.allows_compression()
+        self.shared.allows_archive.load(Ordering::Acquire)
     }
 
     /// The archive's timeline, if a member has begun one.

@@ -222,7 +222,6 @@ pub(super) fn recover(
         compaction_hashes: Default::default(),
         operations: Operations::default(),
         put_bytes: 0,
-        newest_entries: Default::default(),
         index_file: file_revision,
         generation,
     };

@@ -80,7 +80,7 @@ pub(super) struct State {
     pub bump_row: Option<u64>,
     /// Users and roles. Anything but the default needs level 2.
     pub auth: Arc<Auth>,
-    /// The archive's timeline. It needs level 3, and ends when a downgrade below that is enabled.
+    /// The archive's timeline. It needs level 3, and ends under a marker below that.
     pub timeline: Option<Timeline>,
     /// The random id of the cluster's lineage, which a restore replaces. It needs level 4, and imported data
     /// starts without one.
@@ -93,9 +93,6 @@ pub(super) struct State {
     pub operations: Operations,
     /// Bytes of the keys and values that were put since the process started; not replicated.
     pub put_bytes: u64,
-    /// For each level above 1, the index of the newest entry applied by this process that has a command of
-    /// that level; not replicated.
-    pub newest_entries: BTreeMap<FeatureLevel, u64>,
 
     /// The revision of the index file on disk.
     pub index_file: Option<u64>,
@@ -105,16 +102,6 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Whether every member can decode compressed commands, and no downgrade below level 3 is enabled.
-    pub(crate) fn allows_compression(&self) -> bool {
-        self.feature_level >= FeatureLevel::Three && !self.is_leaving(FeatureLevel::Three)
-    }
-
-    /// Whether the cluster may have a timeline: every member can apply its commands, and will remain able to.
-    pub(crate) fn allows_archive(&self) -> bool {
-        self.allows_compression()
-    }
-
     /// Asserts that `at` directly follows the last applied entry.
     ///
     /// # Panics
@@ -157,7 +144,7 @@ impl State {
             self.hash.replace_member(old.as_ref(), Some(&member));
             self.members.insert(member.id, member);
         }
-        if !before.is_empty() && self.feature_level >= FeatureLevel::Three {
+        if !before.is_empty() && self.removal_retires_token_key() {
             self.retire_token_key();
         }
         for (id, gone) in before {
@@ -167,30 +154,6 @@ impl State {
             }
         }
         self.drop_sessions_of_removed();
-    }
-
-    /// Frees the sessions of removed members. Level 1 keeps them, as release 0.1.0 does.
-    pub(crate) fn drop_sessions_of_removed(&mut self) {
-        if self.feature_level >= FeatureLevel::Two {
-            for id in &self.removed_members {
-                self.sessions.forget(*id);
-            }
-        }
-    }
-
-    /// Returns the level at which a downgrade holds the cluster; `None` if none is enabled.
-    pub(crate) fn downgrade_target(&self) -> Option<FeatureLevel> {
-        FeatureLevel::downgrade_target(self.cluster_version.as_deref()?)
-    }
-
-    /// Whether a downgrade to a level below `level` is enabled.
-    pub(crate) fn is_leaving(&self, level: FeatureLevel) -> bool {
-        self.downgrade_target().is_some_and(|target| target < level)
-    }
-
-    /// Whether a downgrade to level 1 is enabled.
-    pub(crate) fn is_downgrading(&self) -> bool {
-        self.downgrade_target() == Some(FeatureLevel::One)
     }
 
     /// Returns the index at `revision`, for a reader.

@@ -130,9 +130,6 @@ pub struct EncodingState {
     pub disk_bytes: u64,
     /// Whether new rows are compressed.
     pub compresses: bool,
-    /// Whether the file is neither compressed nor encrypted, so that every release of its feature level can
-    /// open it.
-    pub is_plain: bool,
     /// Whether the file may hold data that is not encrypted as the keyring asks.
     pub has_stale_keys: bool,
     /// Whether a rewrite would change how rows are compressed or encrypted.
@@ -208,7 +205,6 @@ impl WriteState {
             encoding: EncodingState {
                 disk_bytes,
                 compresses: encoder.compresses(),
-                is_plain: encoder.is_plain(),
                 has_stale_keys: encoder.has_stale_keys(),
                 needs_rewrite: encoder.needs_rewrite(),
             },

@@ -54,8 +54,8 @@ pub(crate) fn begin_restore(
     Ok(())
 }
 
-/// Whether the cluster has left feature level 1. At that level the records may be missing because release
-/// 0.1.0 writes none, and a new term would depose the leader at each step of an upgrade.
+/// Whether the cluster has left feature level 1. At that level the records may be missing because the
+/// directory is from release 0.1.0, which writes none.
 fn is_beyond_level_1(opened: &Opened, config: &NodeConfig) -> Result<bool, Fault> {
     let mut level = opened.store.reader().feature_level();
     opened.scan_unapplied(config, opened.recovered.last, |_, payload| {

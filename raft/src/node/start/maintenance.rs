@@ -1,25 +1,15 @@
 //! Starts the background tasks that look after stored data.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-
 use super::Base;
 use super::consensus::ConsensusLayer;
 use super::storage::{LogLayer, StateLayer};
 use crate::node::consistency::ConsistencyCheck;
-use crate::node::downgrade::LevelWatch;
 use crate::node::purge::{Retention, purge_log};
 use crate::node::recovery::parent;
 use crate::node::space::SpaceKeeper;
 
-/// Starts log purging, the consistency check, and the preparation for a downgrade. Returns the flag that the
-/// last one sets.
-pub(super) fn start_maintenance(
-    base: &Base,
-    log: &LogLayer,
-    state: &StateLayer,
-    consensus: &ConsensusLayer,
-) -> Arc<AtomicBool> {
+/// Starts log purging, the consistency check, and the watch on the free space.
+pub(super) fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer, consensus: &ConsensusLayer) {
     let Base {
         config, tasks, fault, ..
     } = base;
@@ -59,16 +49,4 @@ pub(super) fn start_maintenance(
         retention,
     ));
     tasks.spawn(check.run());
-    let is_ready = Arc::<AtomicBool>::default();
-    let level = LevelWatch {
-        raft: raft.clone(),
-        store: state.reader.clone(),
-        storage: state.storage.clone(),
-        log: log.log.clone(),
-        pending: state.pending.clone(),
-        is_encrypted: base.environment.disk.encoding().keys.active_id().is_some(),
-        is_ready: is_ready.clone(),
-    };
-    tasks.spawn(level.run());
-    is_ready
 }

@@ -99,7 +99,7 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
     tracing::info!(incarnation = log.incarnation, "serving peer traffic");
     start_leader(&base, &consensus);
     let election = start_election(&base, &consensus);
-    let is_ready_to_downgrade = start_maintenance(&base, &log, &state, &consensus);
+    start_maintenance(&base, &log, &state, &consensus);
     let forwarder = start_forwarder(&base, &log, &state, &consensus, &election);
     let changes = start_membership(&base, &state, &consensus, &election, &forwarder);
     start_peer_service(&base, &state, &consensus, &forwarder, &changes, listeners);
@@ -144,7 +144,6 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
             storage: state.thread,
         })),
         changes,
-        is_ready_to_downgrade,
     })
 }
 

@@ -43,7 +43,6 @@ pub(super) fn start_forwarder(
         request_timeout: base.config.request_timeout(),
         election_timeout: base.config.election_timeout,
         max_request_bytes: base.config.max_request_bytes,
-        store: state.reader.clone(),
         compresses: base.environment.disk.encoding().compresses,
     }));
     let watched = Watched {
@@ -115,8 +114,6 @@ pub(super) fn start_membership(
         store: state.reader.clone(),
         forwarder: forwarder.clone(),
         leadership: election.leadership.clone(),
-        applied: state.applied.clone(),
-        membership: state.membership.clone(),
     };
     let roster = RosterWatch {
         network: consensus.network.clone(),

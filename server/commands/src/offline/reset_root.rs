@@ -9,7 +9,6 @@ use anyhow::bail;
 use kelson_storage::auth::ROOT;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::{Disk, DiskFile};
-use kelson_storage::feature_level::FeatureLevel;
 
 use super::{DIRECTORIES, Member};
 use crate::common::arguments::{Arguments, plain};
@@ -47,19 +46,13 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     follow_member(&member.data_dir);
     let _lock = lock(&member.data_dir)?;
     let store = member.log.replay_all(member.disk.clone(), &member.database)?;
-    let (auth, level) = store.reader().auth_and_level();
+    let auth = store.reader().auth();
     let refuse = |cause: &str| Err(CommandError::Failed(cause.to_owned()));
     let Some(root) = auth.user(ROOT).filter(|_| auth.is_enabled()) else {
         return refuse(
             "auth is not enabled in this member's data; start it and use `kelson user passwd root`",
         );
     };
-    if root.hash.is_none() && level < FeatureLevel::Three {
-        return refuse(
-            "root has no password, and giving it one needs feature level 3; upgrade all members and cancel any downgrade, \
-             which a client certificate with the common name root may do",
-        );
-    }
     let hash =
         hash_password(&new_password()?, cost).map_err(|error| CommandError::Failed(error.to_string()))?;
     let ids = member.identity;

@@ -122,10 +122,10 @@ async fn write<H: Host>(shared: &Shared<H>) -> Option<()> {
     Some(())
 }
 
-/// Reads the log, and returns `None` unless every member can decode checkpoints and no downgrade is enabled.
+/// Reads the log, and returns `None` unless the level after it has checkpoints.
 async fn may_write<H: Host>(host: &H, term: u64) -> Option<()> {
     host.refresh(term).await?;
-    (host.level_after_log()? >= FeatureLevel::Three && !host.is_leaving_level_3()).then_some(())
+    (host.level_after_log()? >= FeatureLevel::Three).then_some(())
 }
 
 /// Returns `None` if the entry is not known to be committed.

@@ -29,7 +29,6 @@ pub(crate) trait Host: Clone + Send + Sync + 'static {
     fn has_revocation(&self, id: i64) -> bool;
     fn checkpoint_after_log(&self, id: i64, committed: u64) -> Option<i64>;
     fn level_after_log(&self) -> Option<FeatureLevel>;
-    fn is_leaving_level_3(&self) -> bool;
     fn may_miss_clients(&self) -> bool;
     fn lease_checkpoints(&self) -> Vec<(i64, i64)>;
     fn commit_lease_checkpoints(
@@ -111,10 +110,6 @@ impl Host for NodeHost {
 
     fn level_after_log(&self) -> Option<FeatureLevel> {
         self.node.reader().feature_level_forecast(&self.unapplied.lock())
-    }
-
-    fn is_leaving_level_3(&self) -> bool {
-        self.node.reader().is_leaving(FeatureLevel::Three)
     }
 
     fn may_miss_clients(&self) -> bool {

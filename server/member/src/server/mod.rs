@@ -441,6 +441,8 @@ impl Server {
         let shared_config = self.config.clone();
         let mut publication = std::pin::pin!(async {
             publish::publish(node.clone(), shared_config).await;
+            // Auth, the archive and the quota's alarm need it, and have no wait of their own.
+            node.reach_baseline_level().await;
             crate::security::auth::startup::settle(&node, config).await;
             match &root {
                 Some(root) => root.enable_auth(&node).await,

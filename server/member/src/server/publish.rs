@@ -7,9 +7,9 @@ use std::time::Duration;
 use kelson_raft::error::ProposeError;
 use kelson_raft::node::Node;
 use kelson_storage::command::Command;
+use kelson_storage::feature_level::CLUSTER_VERSION;
 use tracing::{info, warn};
 
-use crate::base::version::CLUSTER_VERSION;
 use crate::config::Config;
 use crate::config::urls;
 

@@ -9,7 +9,6 @@ use kelson_proto::etcdserverpb as pb;
 use tonic::Code::{FailedPrecondition, InvalidArgument, Unknown};
 
 use super::session::{LOW_COST, Session, assert_denied, start};
-use crate::api::differences::Difference;
 use crate::api::harness::Cluster;
 
 async fn status(session: &Session) -> (bool, u64) {
@@ -192,12 +191,8 @@ async fn a_login_needs_the_password_of_a_user_who_has_one() {
 }
 
 #[tokio::test]
-async fn users_block_a_downgrade_and_a_downgrade_blocks_users() {
+async fn users_can_be_changed_before_and_during_a_downgrade() {
     use pb::downgrade_request::DowngradeAction;
-    // etcd 3.6 has auth.
-    if !Difference::PeerProtocol.applies() {
-        return;
-    }
     let cluster = Cluster::fresh(1, &[LOW_COST]).await;
     let admin = Session::anonymous(cluster.client(0));
     let request = pb::DowngradeRequest {
@@ -206,22 +201,10 @@ async fn users_block_a_downgrade_and_a_downgrade_blocks_users() {
     };
     admin.add_user("u").await.unwrap();
     // The cluster version is set in the background.
-    let refusal = soon("the cluster version", || async {
-        let refusal = admin
-            .send("Maintenance/Downgrade", request.clone())
-            .await
-            .unwrap_err();
-        (!refusal.message().contains("version not found")).then_some(refusal)
-    });
-    assert!(refusal.await.message().contains("delete all users and roles"));
+    soon("the downgrade", || async {
+        admin.send("Maintenance/Downgrade", request.clone()).await.ok()
+    })
+    .await;
+    admin.add_user("v").await.unwrap();
     admin.auth("UserDelete", "u".to_owned()).await.unwrap();
-    admin.send("Maintenance/Downgrade", request).await.unwrap();
-    assert!(
-        admin
-            .add_user("u")
-            .await
-            .unwrap_err()
-            .message()
-            .contains("downgrade cancel")
-    );
 }

@@ -177,7 +177,7 @@ fn requests(own_id: u64, learner: u64, leader: &election::LeaderKey) -> Vec<(&'s
         "/etcdserverpb.Maintenance/Snapshot", Permission, Vec::new();
         "/etcdserverpb.Maintenance/MoveLeader", Permission, own_id.encode_to_vec();
         "/etcdserverpb.Maintenance/Downgrade", Permission,
-            encoded!(pb::DowngradeRequest { action: 0, version: "0.2".into() });
+            encoded!(pb::DowngradeRequest { action: 0, version: "3.6".into() });
         "/v3lockpb.Lock/Lock", Permission, named("lock");
         "/v3lockpb.Lock/Unlock", Permission, named("lock/1");
         "/v3electionpb.Election/Campaign", Permission, named("other");

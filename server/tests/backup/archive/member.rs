@@ -196,14 +196,14 @@ async fn a_recipient_encrypts_the_archive_and_scheduled_backups() {
 }
 
 #[tokio::test]
-async fn a_downgrade_ends_the_timeline_and_its_cancellation_begins_another() {
+async fn the_timeline_continues_through_a_downgrade() {
     let scratch = tempfile::tempdir().unwrap();
     let archive = Archive::in_directory(scratch.path());
     let (member, client) = archive.single("m", &[]).await;
     let downgrade = async |action: DowngradeAction| {
         let request = DowngradeRequest {
             action: action.into(),
-            version: "0.2.0".to_owned(),
+            version: "3.6".to_owned(),
         };
         client.maintenance().downgrade(request).await.unwrap();
     };
@@ -211,9 +211,10 @@ async fn a_downgrade_ends_the_timeline_and_its_cancellation_begins_another() {
     downgrade(DowngradeAction::Enable).await;
     member.logs("The server is ready to downgrade").await;
     let revision = client.put("k", b"v", 0).await;
-    downgrade(DowngradeAction::Cancel).await;
     archive.reaches(revision).await;
-    assert_eq!(archive.json("list").len(), 2);
+    downgrade(DowngradeAction::Cancel).await;
+    archive.reaches(client.put("k", b"w", 0).await).await;
+    assert_eq!(archive.json("list").len(), 1);
 }
 
 #[tokio::test]

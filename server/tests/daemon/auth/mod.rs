@@ -1,10 +1,8 @@
-//! Auth across the life of a cluster: copies of its data, removed members, a lost root password, and two
-//! releases.
+//! Auth across the life of a cluster: copies of its data, removed members, and a lost root password.
 
 #[cfg(target_os = "linux")]
 mod clocks;
 mod copies;
-mod releases;
 mod root_reset;
 
 use std::path::{Path, PathBuf};

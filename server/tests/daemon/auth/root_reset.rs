@@ -50,7 +50,7 @@ impl Member {
 }
 
 /// Resets the password through `members[2]`, and checks it on all of them.
-pub(super) async fn reset_through_one_member(members: &mut [Member; 3], old: &str, new: &str) {
+async fn reset_through_one_member(members: &mut [Member; 3], old: &str, new: &str) {
     let token = members[2].log_in(old).await.expect("a login");
     members[2].kill();
     members[2]

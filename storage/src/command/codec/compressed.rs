@@ -73,11 +73,6 @@ pub fn plain_bytes(batch: &[u8]) -> usize {
     batch.len() + growth.sum::<usize>()
 }
 
-/// Whether `batch` has a compressed command.
-pub fn is_compressed(batch: &[u8]) -> bool {
-    heads(batch).any(|head| head.command.first() == Some(&kind::COMPRESSED))
-}
-
 impl Input {
     /// Decodes what follows the first byte of a compressed command.
     pub(super) fn compressed(&mut self) -> Decoded<Command> {
@@ -157,6 +152,8 @@ mod tests {
             let proposal = proposal(command);
             let (plain, batch) = (encode_batch([&proposal]), compressed(&proposal).unwrap());
             assert!(batch.len() < plain.len() / 10);
+            let is_compressed =
+                |batch| heads(batch).any(|head| head.command.first() == Some(&kind::COMPRESSED));
             assert!(is_compressed(&batch) && !is_compressed(&plain));
             assert!(plain_bytes(&batch).abs_diff(plain.len()) < 32);
             assert_eq!(kinds(&batch).next_operation(), Some((proposal.id, operation)));

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use crate::auth::{Actor, Auth, AuthChange, Rights};
 use crate::command::Command;
 use crate::error::Rejected;
-use crate::feature_level::FeatureLevel;
 use crate::mutant;
 use crate::store::leases::Leases;
 use crate::store::outcome::Applied;
@@ -104,14 +103,9 @@ impl State {
             .check(&self.leases, id, self.auth.rights(actor)?, actor)
     }
 
-    /// Applies a change to users, roles or the token key. It is rejected during a downgrade, whose target may
-    /// not store it.
+    /// Applies a change to users, roles or the token key.
     pub(super) fn change_auth(&mut self, change: AuthChange) -> Result<Applied, Rejected> {
-        // At level 3 the key can be missing at any time, and a downgrade cannot be cancelled without a login.
-        let is_exempt = self.feature_level >= FeatureLevel::Three && change.is_about_token_key();
-        if self.feature_level < change.feature_level() || (self.is_downgrading() && !is_exempt) {
-            return Err(Rejected::FeatureLevel);
-        }
+        self.require_level_for(&change)?;
         self.set_auth(self.auth.with(change)?);
         Ok(Applied::Done)
     }

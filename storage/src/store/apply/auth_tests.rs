@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::auth::{Access, Actor, AuthChange, Permission, ROOT};
 use crate::command::{Command, Compare, CompareOperand, CompareResult, DeleteRange, Put, Range, Txn, TxnOp};
 use crate::error::{Denied, Rejected};
-use crate::feature_level::{DOWNGRADE_VERSION, FeatureLevel};
+use crate::feature_level::FeatureLevel;
 use crate::store::tests::{Fixture, put};
 use crate::testing::Random;
 
@@ -310,7 +310,7 @@ fn users_and_roles_are_in_the_checkpoint_and_the_rolling_hash() {
 #[test]
 fn the_hash_of_users_and_roles_follows_the_level_up_and_down() {
     let back = Command::ClusterVersion {
-        version: crate::feature_level::DOWNGRADE_VERSION_OF_LEVEL_3.into(),
+        version: "3.7.3".into(),
     };
     let mut fixture = enabled();
     for command in [
@@ -335,11 +335,7 @@ fn auth_needs_level_2_and_keeps_the_level_from_falling() {
     };
     let mut fixture = Fixture::new();
     assert_eq!(fixture.run(add_user("x")), Err(Rejected::FeatureLevel));
-    for command in [
-        set_level(FeatureLevel::Two),
-        add_user("x"),
-        version(DOWNGRADE_VERSION),
-    ] {
+    for command in [set_level(FeatureLevel::Two), add_user("x"), version("3.6.0")] {
         fixture.run(command).unwrap();
     }
     assert_eq!(fixture.run(add_user("y")), Err(Rejected::FeatureLevel));
@@ -351,7 +347,7 @@ fn auth_needs_level_2_and_keeps_the_level_from_falling() {
     for command in [
         version("3.7.0"),
         delete,
-        version(DOWNGRADE_VERSION),
+        version("3.6.0"),
         set_level(FeatureLevel::One),
     ] {
         fixture.run(command).unwrap();

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::command::codec::{DecodeError, decode_batch, is_compressed, stamp_of};
+use crate::command::codec::{DecodeError, decode_batch, stamp_of};
 use crate::command::{Command, CompareOperand, Proposal, Put, Txn, TxnOp};
 
 /// Number of record lookups and range reads above which an entry counts as long. Each can wait for the disk.
@@ -25,9 +25,7 @@ pub struct DecodedBatch {
     is_long: bool,
     /// The keys whose values a command compares or keeps.
     pub(in crate::store) value_keys: Vec<Bytes>,
-    /// Whether a command was compressed, which needs feature level 3.
-    pub(in crate::store) is_compressed: bool,
-    /// The leader's wall-clock time for this entry, in Unix milliseconds. It also needs feature level 3.
+    /// The leader's wall-clock time for this entry, in Unix milliseconds.
     pub(in crate::store) stamp: Option<u64>,
 }
 
@@ -46,7 +44,6 @@ impl DecodedBatch {
             proposals,
             value_keys,
             is_long: cost > READS_MAX,
-            is_compressed: is_compressed(batch),
             stamp: stamp_of(batch),
         }
     }

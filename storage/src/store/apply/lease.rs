@@ -76,9 +76,7 @@ impl State {
         term: u64,
         leases: &[(i64, LeaseCheckpoint)],
     ) -> Result<Applied, Rejected> {
-        if self.feature_level < FeatureLevel::Three {
-            return Err(Rejected::FeatureLevel);
-        }
+        self.require_level(FeatureLevel::Three)?;
         if counted_in != term {
             return Err(Rejected::ExpiryStale);
         }

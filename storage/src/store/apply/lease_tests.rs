@@ -7,7 +7,7 @@ use crate::command::codec::encode_batch;
 use crate::command::{Command, CommandId, Proposal};
 use crate::disk::os::RealDisk;
 use crate::error::Rejected;
-use crate::feature_level::{DOWNGRADE_VERSION_OF_LEVEL_2, FeatureLevel};
+use crate::feature_level::FeatureLevel;
 use crate::limits::CacheBudget;
 use crate::revision::LogPosition;
 use crate::snapshot::{ImageReader, ImageWriter};
@@ -107,7 +107,7 @@ fn checkpoints_are_stored_hashed_and_sent_to_peers_until_a_downgrade() {
     let peer = Store::open(disk, StoreOptions { database, cache }).unwrap();
     assert_eq!(peer.reader().lease_checkpoints(), [(2, 40)]);
 
-    let (version, level) = (DOWNGRADE_VERSION_OF_LEVEL_2.to_owned(), FeatureLevel::Two);
+    let (version, level) = ("3.7.2".to_owned(), FeatureLevel::Two);
     fixture.run(Command::ClusterVersion { version }).unwrap();
     fixture.run(Command::SetFeatureLevel { level }).unwrap();
     assert_eq!(reopen(fixture).store.reader().lease_checkpoints(), []);

@@ -14,6 +14,7 @@
 //! | Module | Role |
 //! |---|---|
 //! | `kv`, `txn`, `lease`, `cluster` | The commands |
+//! | `levels` | The frozen rules of the feature levels |
 //! | `compare` | The choice of a transaction's branches |
 //! | `auth` | Permissions, and the commands about users and roles |
 //! | `archive` | The archive's timeline, and its record of each command |
@@ -33,6 +34,7 @@ mod kv;
 mod lease;
 #[cfg(test)]
 mod lease_tests;
+mod levels;
 #[cfg(test)]
 mod long_tests;
 mod txn;
@@ -46,7 +48,6 @@ use super::state::State;
 use crate::archive::{Boundary, MemberName, Record, Timeline};
 use crate::command::{AlarmKind, Command, CommandId, Proposal};
 use crate::error::{Fault, Rejected};
-use crate::feature_level::FeatureLevel;
 use crate::history_id::HistoryId;
 use crate::mutant;
 use crate::revision::Revision;
@@ -82,7 +83,6 @@ impl Applying<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Fault> {
         let Proposal { id, low, command } = proposal;
-        self.note_feature_level(command.feature_level());
         // The leader itself adds lease checkpoints (the remaining TTLs of leases) to an entry. They belong to
         // no session, and nobody waits for their outcome.
         if let (
@@ -206,23 +206,13 @@ impl Applying<'_> {
 }
 
 impl State {
-    /// Records that the log entry being applied contains a command of feature level `level`. An older release
-    /// cannot decode such an entry, so a downgrade waits until it has been purged from the log.
-    fn note_feature_level(&mut self, level: FeatureLevel) {
-        if level > FeatureLevel::One {
-            let index = self.applied.map_or(0, |applied| applied.index + 1);
-            self.newest_entries.insert(level, index);
-        }
-    }
-
     /// Records command `id` in the session of its origin, which is the member that proposed it. The origin
     /// has the outcomes of all sequence numbers below `low`, so the session can forget those.
     ///
     /// Returns `false` if the command must be dropped: it is a duplicate or, from level 2 on, its origin was
     /// removed and has no session any more.
     fn admit(&mut self, id: CommandId, low: u64) -> bool {
-        let is_removed = self.feature_level >= FeatureLevel::Two && self.removed_members.contains(&id.origin);
-        !is_removed && self.sessions.admit(id, low)
+        !self.drops_commands_of(id.origin) && self.sessions.admit(id, low)
     }
 
     /// Returns the rejection of `command` by an active alarm. CORRUPT rejects every change to keys, leases or

@@ -19,7 +19,7 @@ use crate::tables::schema::{dictionary, meta, row};
 use crate::tables::{Meta, NewRow, ReadTxn};
 
 /// Most dictionaries that a database is given. At this number, new rows use the existing dictionary that fits
-/// them best. Releases up to 0.9.0 rewrite a database that has one more, which a rollback would then cause.
+/// them best. A file of an earlier release can have one more.
 const DICTIONARIES_MAX: usize = 15;
 
 /// Most dictionaries of a file that is being built, so that kinds of rows which appear later can still get
@@ -154,16 +154,11 @@ impl Encoder {
 
     /// Starts a write that ends in the state `meta`.
     ///
-    /// Below level 3 a file must stay readable for older releases, unless a restore has already compressed
-    /// it.
+    /// Below level 3 rows stay plain, unless a restore has already compressed the file. So an adoption does
+    /// not spend its downtime on compression, which a rewrite then makes up for.
     pub(in crate::tables) fn begin(&mut self, meta: &Meta) {
-        let target = meta
-            .cluster_version
-            .as_deref()
-            .and_then(FeatureLevel::downgrade_target)
-            .filter(|target| *target < FeatureLevel::Three);
         let is_allowed = meta.feature_level() >= FeatureLevel::Three || self.file.compressed_rows > 0;
-        self.compresses = self.may_compress && (self.ignores_level || (is_allowed && target.is_none()));
+        self.compresses = self.may_compress && (self.ignores_level || is_allowed);
     }
 
     /// Returns the stored form of each of `rows`. It may first choose another dictionary for them.
@@ -286,9 +281,8 @@ impl Encoder {
         })
     }
 
-    /// Whether the state record is written in the version of its feature level, which that level's releases
-    /// read.
-    pub(in crate::tables) fn is_plain(&self) -> bool {
+    /// Whether the state record needs no envelope.
+    fn is_plain(&self) -> bool {
         !self.compresses && self.file.is_plain()
     }
 

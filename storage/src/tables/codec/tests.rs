@@ -12,7 +12,6 @@ use crate::disk::os::RealDisk;
 use crate::disk::{Disk, EncodedDisk};
 use crate::encoding::{Encoding, KEY_BYTES, Keyring};
 use crate::error::Fault;
-use crate::feature_level::DOWNGRADE_VERSION_OF_LEVEL_2;
 use crate::revision::Revision;
 use crate::tables::engine::{DICTIONARIES, META, REVISIONS, STATE};
 use crate::tables::schema::envelope::FileEncoding;
@@ -175,24 +174,21 @@ fn every_encoding_returns_the_same_rows_and_counts_the_same_bytes() {
 }
 
 #[test]
-fn the_feature_level_decides_the_format_in_both_directions() {
+fn compression_begins_at_level_3_and_outlasts_a_lowering() {
     let (disk, mut model) = (FaultyDisk::new(), Model::at_level(2));
     let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
     let state = || (record_version(&tables), tables.encoding_state().needs_rewrite);
     model.write(&tables, 1, 200, Vec::new());
-    assert_eq!(state(), (3, false));
+    assert_eq!(state(), (6, false));
     model.meta.sessions = Bytes::from_static(&[3]);
     model.write(&tables, 1, 1, Vec::new());
-    assert_eq!(state(), (5, true));
+    assert_eq!(state(), (7, true));
     rewrite(&tables);
-    assert_eq!(state(), (5, false));
+    assert_eq!(state(), (7, false));
     assert!(file_encoding(&tables).compressed_rows > 190);
     model.meta.sessions = Bytes::from_static(&[2]);
-    model.meta.cluster_version = Some(DOWNGRADE_VERSION_OF_LEVEL_2.to_owned());
     model.write(&tables, 1, 1, Vec::new());
-    assert_eq!(state(), (5, true));
-    rewrite(&tables);
-    assert_eq!(state(), (3, false));
+    assert_eq!(state(), (7, false));
     model.check(&tables);
 }
 

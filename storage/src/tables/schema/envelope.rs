@@ -1,6 +1,5 @@
 //! Versions 5 and 7 of the state record, for a database that is compressed or encrypted. They wrap a plain
-//! record, and add the [`FileEncoding`]. Both have the same layout. Version 7 wraps a record of feature level
-//! 4, so that release 0.3.0 reports a newer format instead of corruption.
+//! record, and add the [`FileEncoding`]. Both have the same layout, and version 7 is written.
 //!
 //! ```text
 //! Value: crc32 u32 | version u32 | list of key slots: optional key id u64 | active slot u8 | applied index u64 | body
@@ -18,13 +17,12 @@ use super::fields::{Fields, PutFields};
 use super::meta::{self, BadMeta, Meta};
 use crate::encoding::{KEYS_MAX, Key, KeyId, Keyring, Purpose};
 use crate::error::Fault;
-use crate::feature_level::FeatureLevel;
 
 /// The newest version of the state record.
 const FORMAT_VERSION: u32 = 7;
 
-/// The version that is written below feature level 4.
-const FORMAT_VERSION_OF_LEVEL_3: u32 = 5;
+/// The earlier version, which is only read.
+const EARLIER_FORMAT_VERSION: u32 = 5;
 
 /// How the rows of one database file are stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +60,7 @@ impl FileEncoding {
     }
 }
 
-/// Returns the record of version 5 or 7. `key` is that of the active slot.
+/// Returns the record of version 7. `key` is that of the active slot.
 pub(in crate::tables) fn encode(
     meta: &Meta,
     counts: Counts,
@@ -71,10 +69,7 @@ pub(in crate::tables) fn encode(
 ) -> Vec<u8> {
     let index = meta.applied.map_or(0, |at| at.index);
     let mut head = Vec::new();
-    head.put_u32(match meta.feature_level() {
-        FeatureLevel::Four => FORMAT_VERSION,
-        _ => FORMAT_VERSION_OF_LEVEL_3,
-    });
+    head.put_u32(FORMAT_VERSION);
     head.put_list(&file.slots, |head, slot| {
         head.put_optional(*slot, |head, id| head.put_u64(id.0))
     });
@@ -106,7 +101,7 @@ pub(in crate::tables) fn decode(
     match meta::decode(record) {
         Ok((meta, counts)) => return Ok((meta, counts, FileEncoding::new(None, counts.rows > 0))),
         Err(BadMeta::Damaged) => return Err(corrupt()),
-        Err(BadMeta::Newer(FORMAT_VERSION_OF_LEVEL_3 | FORMAT_VERSION)) => {}
+        Err(BadMeta::Newer(EARLIER_FORMAT_VERSION | FORMAT_VERSION)) => {}
         Err(BadMeta::Newer(version)) => {
             return Err(Fault::Unusable {
                 path: path.to_owned(),

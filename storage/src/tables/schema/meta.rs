@@ -20,18 +20,8 @@ use crate::feature_level::FeatureLevel;
 use crate::member::MemberRecord;
 use crate::revision::LogPosition;
 
-/// The version that is written at feature level 4. Versions 5 and 7 are those of an `envelope`.
+/// The version that is written. Versions 1 to 4 have the same layout, and 5 and 7 are those of an `envelope`.
 pub(in crate::tables) const FORMAT_VERSION: u32 = 6;
-
-/// The version that is written at feature level 3, which release 0.3.0 reads. Format 1 had no pieces; what it
-/// wrote is read as it is.
-const FORMAT_VERSION_OF_LEVEL_3: u32 = 4;
-
-/// The version that is written at feature level 1, which release 0.1.0 reads.
-const FORMAT_VERSION_OF_LEVEL_1: u32 = 2;
-
-/// The version that is written at feature level 2, which release 0.2.0 reads.
-const FORMAT_VERSION_OF_LEVEL_2: u32 = 3;
 
 /// Everything but rows and leases that a checkpoint holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,12 +94,7 @@ pub(crate) enum BadMeta {
 /// The record for `meta` and `counts`.
 pub(crate) fn encode(meta: &Meta, counts: Counts) -> Vec<u8> {
     let mut body = Vec::new();
-    body.put_u32(match meta.feature_level() {
-        FeatureLevel::One => FORMAT_VERSION_OF_LEVEL_1,
-        FeatureLevel::Two => FORMAT_VERSION_OF_LEVEL_2,
-        FeatureLevel::Three => FORMAT_VERSION_OF_LEVEL_3,
-        FeatureLevel::Four => FORMAT_VERSION,
-    });
+    body.put_u32(FORMAT_VERSION);
     counts.encode(&mut body);
     body.put_optional(meta.applied, put_position);
     body.put_optional(meta.membership.as_ref(), |body, (at, encoded)| {
@@ -145,7 +130,7 @@ pub(crate) fn decode(record: &[u8]) -> Result<(Meta, Counts), BadMeta> {
         return Err(BadMeta::Damaged);
     }
     match fields.u32().ok_or(BadMeta::Damaged)? {
-        1..=FORMAT_VERSION_OF_LEVEL_3 | FORMAT_VERSION => decode_body(fields).ok_or(BadMeta::Damaged),
+        1..=4 | FORMAT_VERSION => decode_body(fields).ok_or(BadMeta::Damaged),
         0 => Err(BadMeta::Damaged),
         version => Err(BadMeta::Newer(version)),
     }

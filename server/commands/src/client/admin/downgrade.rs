@@ -16,8 +16,8 @@ use kelson_member::api::client::Client;
 #[rustfmt::skip]
 pub const GROUP: Command = Command {
     name: "downgrade",
-    summary: "Prepare the cluster for an older release.",
-    about: "Prepare the cluster for an older release, as etcdctl does. The manual's page on upgrades has each release's VERSION.",
+    summary: "Prepare the cluster for the previous release.",
+    about: "Prepare the cluster for the previous release, as etcdctl does. VERSION is 3.6, which stands for that release.",
     takes: Takes::Subcommand(&[
         Command {
             name: "downgrade validate",
@@ -30,7 +30,7 @@ pub const GROUP: Command = Command {
         Command {
             name: "downgrade enable",
             synopsis: "VERSION [flags]",
-            summary: "Make the members convert their data for this version.",
+            summary: "Keep the data readable for this version.",
             takes: Takes::Operands(&["version"]),
             run: |arguments, output| run(DowngradeAction::Enable, arguments, output),
             ..PLAIN

@@ -134,9 +134,9 @@ impl Admission {
                 // has logged in again.
                 if self.rpc == "/etcdserverpb.Lease/LeaseKeepAlive" && Credentials::has_token(headers) {
                     credentials = credentials.outlasting_key();
-                    let (auth, level) = context.reader().auth_and_level();
+                    let auth = context.reader().auth();
                     // The result is ignored here, because each message is checked by itself.
-                    drop(context.shared.authenticator.identify(&auth, level, &credentials));
+                    drop(context.shared.authenticator.identify(&auth, &credentials));
                 }
                 return Ok(Caller {
                     credentials: Some(credentials),

@@ -111,21 +111,21 @@ impl ServiceContext {
         decide: impl Fn(&Auth, &Identity) -> Result<(), ClientError>,
     ) -> Verdict {
         let authenticator = &self.shared.authenticator;
-        let attempt = |auth: &Auth, level| match authenticator.identify(auth, level, credentials) {
+        let attempt = |auth: &Auth| match authenticator.identify(auth, credentials) {
             Ok(identity) => {
                 let decision = decide(auth, &identity);
                 (identity.actor, decision)
             }
             Err(error) => (None, Err(error)),
         };
-        let (auth, level) = self.reader().auth_and_level();
-        let verdict = attempt(&auth, level);
+        let auth = self.reader().auth();
+        let verdict = attempt(&auth);
         if verdict.1.is_ok() && !authenticator.suggests_lag(&auth, credentials) {
             return verdict;
         }
         Box::pin(self.try_to_catch_up()).await;
-        let (auth, level) = self.reader().auth_and_level();
-        attempt(&auth, level)
+        let auth = self.reader().auth();
+        attempt(&auth)
     }
 
     /// Judges one message of a stream to `rpc`. The audit log gets the `request` if it is denied or

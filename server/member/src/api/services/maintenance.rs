@@ -32,8 +32,8 @@ pub async fn status(
         raft_applied_index: node.applied,
         errors: status_errors(&node, &context.reader().alarms()),
         is_learner: node.is_learner,
-        storage_version: super::downgrade::storage_version(&context.node).to_owned(),
-        downgrade_info: Some(super::downgrade::info(context)),
+        storage_version: super::downgrade::storage_version(context.reader()).to_owned(),
+        downgrade_info: Some(super::downgrade::info(context.reader())),
     })
 }
 

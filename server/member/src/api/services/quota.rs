@@ -157,7 +157,8 @@ fn unrecorded_alarms(context: &ServiceContext) -> Option<BTreeSet<u64>> {
     let unrecorded = alarms.into_iter().filter_map(|(member, kind)| {
         (kind == AlarmKind::NoSpace && !recorded.contains(&member)).then_some(member)
     });
-    records_causes(context).then(|| unrecorded.collect())
+    let records_causes = context.reader().feature_level() >= FeatureLevel::BASELINE;
+    records_causes.then(|| unrecorded.collect())
 }
 
 /// Raises the NOSPACE alarm when the disks of a quorum are full, and clears the alarms that members have
@@ -222,10 +223,8 @@ async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
     let reader = context.reader();
     let is_recorded = reader.quota_alarms().contains(&member);
     let has_refused = member == context.node.id() && context.shared.quota_used_up.load(Ordering::Relaxed);
-    // Nothing but the removed member knew the cause.
-    let is_orphaned = reader.feature_level() < FeatureLevel::Three && reader.is_removed(member);
     let (in_use_bytes, quota) = (counted_bytes(context), context.quota_bytes());
-    let is_from_quota = is_recorded || has_refused || is_orphaned;
+    let is_from_quota = is_recorded || has_refused;
     if context.node.space_decision().disks_are_full {
         easing.looks = 0;
     } else if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX)) {
@@ -235,8 +234,17 @@ async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
             "member-id" = format_args!("{member:x}"),
             "database size is below the quota, clearing alarm"
         );
-        propose(context, no_space(AlarmAction::Deactivate, member)).await;
-    } else if easing.used_up && !is_recorded && records_causes(context) {
+        let (action, alarm) = (AlarmAction::Deactivate, AlarmKind::NoSpace);
+        propose(
+            context,
+            Command::Alarm {
+                action,
+                member,
+                alarm,
+            },
+        )
+        .await;
+    } else if easing.used_up && !is_recorded {
         propose(context, Command::QuotaExceeded { member }).await;
     }
 }
@@ -246,25 +254,7 @@ async fn raise_alarm(context: &ServiceContext, cause: &str) {
     let member = context.node.id();
     if !context.reader().alarms().contains(&(member, AlarmKind::NoSpace)) {
         tracing::warn!(quota_bytes = context.quota_bytes(), "{cause}, raising alarm");
-        let command = match records_causes(context) {
-            true => Command::QuotaExceeded { member },
-            false => no_space(AlarmAction::Activate, member),
-        };
-        propose(context, command).await;
-    }
-}
-
-/// Whether [`Command::QuotaExceeded`] may be proposed.
-fn records_causes(context: &ServiceContext) -> bool {
-    let reader = context.reader();
-    reader.feature_level() >= FeatureLevel::Three && !reader.is_leaving(FeatureLevel::Three)
-}
-
-fn no_space(action: AlarmAction, member: u64) -> Command {
-    Command::Alarm {
-        action,
-        member,
-        alarm: AlarmKind::NoSpace,
+        propose(context, Command::QuotaExceeded { member }).await;
     }
 }
 

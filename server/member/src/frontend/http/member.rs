@@ -114,11 +114,11 @@ impl Member for Running {
     }
 
     fn cluster_version(&self) -> Option<String> {
-        self.node.reader().cluster_version()
+        downgrade::cluster_version(self.node.reader())
     }
 
     fn storage_version(&self) -> &'static str {
-        downgrade::storage_version(&self.node)
+        downgrade::storage_version(self.node.reader())
     }
 
     fn metrics(&self, text: &mut Text) {

@@ -28,6 +28,7 @@ use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
 
 pub use self::text::Text;
+use crate::api::services::downgrade;
 use crate::api::services::failover::Failover;
 use crate::api::services::metrics::RequestMeters;
 use crate::api::services::near_quota::NearQuotaCompactions;
@@ -164,7 +165,7 @@ fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Fac
         "server_version",
         SERVER_VERSION,
     );
-    if let Some(version) = reader.cluster_version() {
+    if let Some(version) = downgrade::cluster_version(reader) {
         text.info(
             "etcd_cluster_version",
             "Version all members speak.",

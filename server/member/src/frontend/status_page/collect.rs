@@ -15,6 +15,7 @@ use super::report::{self, MEMBERS_MAX, Report, URLS_MAX, micros, millis};
 use super::{problems, quorum, restart, writes};
 use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
+use crate::api::services::downgrade;
 use crate::archive::member::Task;
 use crate::base::clock::wall_time;
 use crate::base::key_text::{self, bounded, readable};
@@ -103,7 +104,7 @@ pub(super) async fn report(
         key_count: view.key_count(),
         history_id: reader.history_id().map(|history| format!("{:x}", history.id())),
         feature_level: Some(reader.feature_level().number()),
-        downgrade: (reader.downgrade_target()).map(|level| level.target_version().to_owned()),
+        downgrade: downgrade::target_version(reader).map(str::to_owned),
         unsafe_no_fsync: settings.unsafe_no_fsync,
         max_learners: Some(settings.max_learners),
         problems: Vec::new(),

@@ -377,10 +377,6 @@ impl Host for Member {
         Some(FeatureLevel::Three)
     }
 
-    fn is_leaving_level_3(&self) -> bool {
-        false
-    }
-
     fn lease_checkpoints(&self) -> Vec<(i64, i64)> {
         self.world.lock().checkpoints.clone().into_iter().collect()
     }

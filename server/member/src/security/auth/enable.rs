@@ -79,7 +79,7 @@ impl RootPassword {
     /// Makes the next change towards enabled auth. An error is transient.
     async fn step(&self, node: &Node) -> Result<Progress, String> {
         node.read_index().await.map_err(|error| error.to_string())?;
-        let (auth, level) = node.reader().auth_and_level();
+        let auth = node.reader().auth();
         if auth.is_enabled() {
             return Ok(Progress::Enabled);
         }
@@ -103,11 +103,6 @@ impl RootPassword {
                 token_key: Some(new_token_key().map_err(|error| error.to_string())?),
             },
         };
-        if level < change.feature_level() || node.reader().is_downgrading() {
-            return Err(node
-                .feature_level_obstacle()
-                .unwrap_or_else(|| "auth needs feature level 2".to_owned()));
-        }
         let enables = matches!(change, AuthChange::Enable { .. });
         let outcome = node.propose(Command::Auth(Box::new(change))).await;
         outcome

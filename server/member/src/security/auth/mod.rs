@@ -21,7 +21,6 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use kelson_storage::auth::{Actor, Auth};
-use kelson_storage::feature_level::FeatureLevel;
 
 use self::audit::AuditLog;
 pub(crate) use self::now::Now;
@@ -133,22 +132,15 @@ impl Authenticator {
         })
     }
 
-    /// Returns who `credentials` stand for in a cluster at `level`. A token is ignored while auth is
+    /// Returns who `credentials` stand for. A token is ignored while auth is
     /// disabled.
-    pub(crate) fn identify(
-        &self,
-        auth: &Auth,
-        level: FeatureLevel,
-        credentials: &Credentials,
-    ) -> Result<Identity, ClientError> {
+    pub(crate) fn identify(&self, auth: &Auth, credentials: &Credentials) -> Result<Identity, ClientError> {
         if auth.is_enabled()
             && let Some(token) = credentials.token()
         {
             let identity = match &credentials.established {
-                Some(established) => self
-                    .tokens
-                    .verify_again(auth, level, token, Now::read(), established),
-                None => self.tokens.verify(auth, level, token, Now::read()),
+                Some(established) => self.tokens.verify_again(auth, token, Now::read(), established),
+                None => self.tokens.verify(auth, token, Now::read()),
             };
             return identity.ok_or(ClientError::InvalidAuthToken);
         }

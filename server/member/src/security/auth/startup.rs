@@ -10,7 +10,6 @@ use std::time::Duration;
 use kelson_raft::node::Node;
 use kelson_storage::auth::{Actor, AuthChange, ROOT};
 use kelson_storage::command::Command;
-use kelson_storage::feature_level::FeatureLevel;
 use tracing::{error, info, warn};
 
 use super::root_reset::RootReset;
@@ -75,20 +74,11 @@ async fn propose(node: &Node, command: Command) -> Result<(), Failure> {
 /// a member is removed, and forcing a cluster of one member removes none.
 async fn discard_token_key(node: &Node) -> Result<(), Failure> {
     node.read_index().await.map_err(Failure::transient)?;
-    let (auth, level) = node.reader().auth_and_level();
+    let auth = node.reader().auth();
     if auth.token_key().is_none() && auth.retired_token_keys().is_empty() {
         return Ok(());
     }
-    if level >= FeatureLevel::Three {
-        return propose(node, Command::Auth(Box::new(AuthChange::DiscardTokenKey))).await;
-    }
-    if node.reader().is_leaving(FeatureLevel::Three) || node.members().len() > 1 {
-        return Err(Failure::Final(format!(
-            "the cluster is held at feature level {level}"
-        )));
-    }
-    // A single member is about to raise the level, which discards the key.
-    Err(Failure::transient("waiting for feature level 3"))
+    propose(node, Command::Auth(Box::new(AuthChange::DiscardTokenKey))).await
 }
 
 /// Carries out the request in `data_dir`, if there is one, and deletes it.
@@ -121,7 +111,7 @@ async fn set_password(node: &Node, request: &RootReset) -> Result<(), Failure> {
         return refuse("it was made for another member");
     }
     node.read_index().await.map_err(Failure::transient)?;
-    let (auth, level) = node.reader().auth_and_level();
+    let auth = node.reader().auth();
     let (true, Some(root)) = (auth.is_enabled(), auth.user(ROOT)) else {
         return refuse("auth is not enabled; use `kelson user passwd root`");
     };
@@ -139,9 +129,6 @@ async fn set_password(node: &Node, request: &RootReset) -> Result<(), Failure> {
         Some(_) => AuthChange::UserChangePassword { user, hash },
         None => AuthChange::UserSetPassword { user, hash },
     };
-    if level < change.feature_level() {
-        return refuse("root has no password, and giving it one needs feature level 3");
-    }
     // Apply rejects credentials from before a password change, so a concurrent change is not overwritten.
     let actor = Actor {
         name: ROOT.into(),

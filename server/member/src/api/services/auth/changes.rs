@@ -4,15 +4,13 @@
 use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
 use kelson_storage::auth::AuthChange;
 use kelson_storage::command::Command;
-use kelson_storage::feature_level::FeatureLevel;
 use prost::Message;
-use tokio::time::Instant;
 use tracing::info;
 
 use crate::api::services::ServiceContext;
 use crate::base::key_text::{ascii, bounded};
 use crate::rpc::convert::auth::{IntoChange, has_password, hashed_password};
-use crate::rpc::errors::{ClientError, Code};
+use crate::rpc::errors::ClientError;
 use crate::security::auth::new_token_key;
 
 /// Characters of a change that the log shows.
@@ -108,7 +106,6 @@ async fn propose(
     context: &ServiceContext,
     change: AuthChange,
 ) -> Result<Option<ResponseHeader>, ClientError> {
-    require_level_2(context).await?;
     // `Debug` hides the hashes and the key.
     let description: String = format!("{change:?}")
         .chars()
@@ -118,28 +115,4 @@ async fn propose(
     let by = context.actor().map(|actor| bounded(&*actor.name));
     info!(change = ascii(&description), by, "changed users or roles");
     Ok(Some(header))
-}
-
-/// Waits briefly for feature level 2, which a new or just upgraded cluster is about to reach. A member of
-/// release 0.1.0 would stop at a command that it cannot decode.
-async fn require_level_2(context: &ServiceContext) -> Result<(), ClientError> {
-    let (node, reader) = (&context.node, context.reader());
-    // The level may also have fallen without this member's knowledge.
-    node.read_index().await?;
-    let deadline = Instant::now() + 2 * node.election_timeout();
-    loop {
-        let applied = reader.applied().map_or(0, |at| at.index);
-        if reader.feature_level() >= FeatureLevel::Two && !reader.is_downgrading() {
-            return Ok(());
-        }
-        if reader.is_downgrading() || Instant::now() >= deadline {
-            let refusal = |why| ClientError::other(Code::FailedPrecondition, format!("etcdserver: {why}"));
-            return Err(node
-                .feature_level_obstacle()
-                .map_or(ClientError::Timeout, refusal));
-        }
-        if tokio::time::timeout_at(deadline, node.wait_for_applied(applied + 1)).await == Ok(false) {
-            return Err(ClientError::Stopped);
-        }
-    }
 }

@@ -64,15 +64,15 @@ pub async fn authenticate(
     let authenticator = &context.shared.authenticator;
     let has_leader = catch_up(context).await?;
     let stored_hash = || {
-        let (auth, level) = context.reader().auth_and_level();
+        let auth = context.reader().auth();
         if !auth.is_enabled() {
             return Err(ClientError::AuthNotEnabled);
         }
         let user = auth.user(&name).ok_or(ClientError::AuthFailed)?;
         let hash = user.hash.clone().ok_or(ClientError::AuthNoPassword)?;
-        Ok((hash, auth, level))
+        Ok((hash, auth))
     };
-    let (verified, ..) = stored_hash()?;
+    let (verified, _) = stored_hash()?;
     if !authenticator
         .passwords
         .verify(context.waiter(), password, verified.clone())
@@ -84,7 +84,7 @@ pub async fn authenticate(
     let mut draws = 0;
     loop {
         // The password may have changed while it was verified.
-        let (hash, mut auth, level) = stored_hash()?;
+        let (hash, mut auth) = stored_hash()?;
         if hash != verified {
             return Err(ClientError::AuthFailed);
         }
@@ -94,7 +94,7 @@ pub async fn authenticate(
         if !authenticator.tokens.lacks_key(&auth) {
             return Ok(pb::AuthenticateResponse {
                 header: Some(context.header_now()),
-                token: authenticator.tokens.issue(&auth, level, &name, Now::read())?,
+                token: authenticator.tokens.issue(&auth, &name, Now::read())?,
             });
         }
         if draws == KEY_DRAWS_MAX {

@@ -377,7 +377,7 @@ impl Machine {
             }
             (None, Course::Barred(report_at)) => {
                 if report_at.take_if(|at| now >= *at).is_some() {
-                    let why = "it needs feature level 3, and no downgrade".to_owned();
+                    let why = "the cluster has not reached feature level 3".to_owned();
                     self.actions
                         .push(Action::Report(Report::Failed(Task::Begin, why)));
                 }

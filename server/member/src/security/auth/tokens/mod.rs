@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_storage::auth::{Actor, Auth, AuthChange, Secret};
-use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 
 use self::clocks::{ClockReport, TokenClocks};
@@ -151,19 +150,12 @@ impl Tokens {
         Some(known.keyed.clone())
     }
 
-    /// Issues a token for user `name`, whose password has been verified against `auth`, in a cluster at
-    /// `level`.
-    pub(crate) fn issue(
-        &self,
-        auth: &Auth,
-        level: FeatureLevel,
-        name: &str,
-        now: Now,
-    ) -> Result<String, ClientError> {
+    /// Issues a token for user `name`, whose password has been verified against `auth`.
+    pub(crate) fn issue(&self, auth: &Auth, name: &str, now: Now) -> Result<String, ClientError> {
         match (&self.kind, password_hash(auth, name)) {
             (Kind::Simple, _) => {
                 let expires = self.clocks.lock().expiry(self.ttl, now);
-                simple::issue(auth, level, name, expires).ok_or(ClientError::AuthFailed)
+                simple::issue(auth, name, expires).ok_or(ClientError::AuthFailed)
             }
             (Kind::Jwt(jwt), Some(hash)) => jwt
                 .issue(name, hash, auth.revision(), now.wall + self.ttl)
@@ -179,14 +171,8 @@ impl Tokens {
 
     /// Returns who `token` stands for; `None` if it is malformed, forged, expired or void. Each use of a
     /// simple token extends its life on this member.
-    pub(super) fn verify(
-        &self,
-        auth: &Auth,
-        level: FeatureLevel,
-        token: &[u8],
-        now: Now,
-    ) -> Option<Identity> {
-        Some(self.identity(auth, self.check(auth, level, token, now)?))
+    pub(super) fn verify(&self, auth: &Auth, token: &[u8], now: Now) -> Option<Identity> {
+        Some(self.identity(auth, self.check(auth, token, now)?))
     }
 
     /// As [`Tokens::verify`], for a stream that presents one token for all its messages. Once that was
@@ -195,13 +181,12 @@ impl Tokens {
     pub(super) fn verify_again(
         &self,
         auth: &Auth,
-        level: FeatureLevel,
         token: &[u8],
         now: Now,
         established: &Established,
     ) -> Option<Identity> {
         let mut established = established.0.lock();
-        match self.check(auth, level, token, now) {
+        match self.check(auth, token, now) {
             Some(verified) => *established = Some(verified),
             None => self.accept(auth, established.as_mut()?, now)?,
         }
@@ -216,7 +201,7 @@ impl Tokens {
     }
 
     /// Returns the content of a token that is authentic and valid.
-    fn check(&self, auth: &Auth, level: FeatureLevel, token: &[u8], now: Now) -> Option<Verified> {
+    fn check(&self, auth: &Auth, token: &[u8], now: Now) -> Option<Verified> {
         let local = self.lacks_key(auth).then(|| self.local_key_of(auth)).flatten();
         let auth = local.as_deref().unwrap_or(auth);
         if let Some(verified) = self.remembered.lock().tokens.get_mut(token) {
@@ -229,7 +214,7 @@ impl Tokens {
             Kind::None => None,
             Kind::Simple => {
                 let mut keys = auth.token_key().into_iter().chain(self.retired_keys(auth, now));
-                let stated = keys.find_map(|key| simple::verify(auth, key, level, token))?;
+                let stated = keys.find_map(|key| simple::verify(auth, key, token))?;
                 let expires = self.clocks.lock().deadline(stated.expires, now)?;
                 Some(Verified { expires, ..stated })
             }

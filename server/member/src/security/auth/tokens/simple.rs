@@ -2,9 +2,8 @@
 //! URL-safe base64. The revision is the user's `valid_from`, and the expiry is a reading of a token clock
 //! (`clocks.rs`).
 //!
-//! From feature level 3 on, the MAC's key is the HMAC of the user's password hash under the replicated key. A
-//! copy of the state therefore cannot sign for a user whose password has changed since. Below that level it
-//! is the replicated key itself, as in release 0.2.0.
+//! The MAC's key is the HMAC of the user's password hash under the replicated key. A copy of the state
+//! therefore cannot sign for a user whose password has changed since.
 
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Buf;
 use kelson_storage::auth::{Actor, Auth, Secret};
-use kelson_storage::feature_level::FeatureLevel;
 
 use super::{Verified, password_hash};
 use crate::rpc::errors::{ClientError, Code};
@@ -31,18 +29,15 @@ pub(crate) fn new_token_key() -> Result<Secret, ClientError> {
 }
 
 /// Returns the key of the MAC for a user with the password hash `hash`, under the cluster's key `replicated`.
-fn key_for(replicated: &Secret, level: FeatureLevel, hash: &Secret) -> hmac::Key {
+fn key_for(replicated: &Secret, hash: &Secret) -> hmac::Key {
     let key = hmac::Key::new(HMAC_SHA256, replicated.expose());
-    if level < FeatureLevel::Three {
-        return key;
-    }
     let bound = hmac::sign(&key, hash.expose());
     hmac::Key::new(HMAC_SHA256, bound.as_ref())
 }
 
 /// Signs a token; `None` if `auth` has no key, or no password for `name`.
-pub(super) fn issue(auth: &Auth, level: FeatureLevel, name: &str, expires: Duration) -> Option<String> {
-    let key = key_for(auth.token_key()?, level, password_hash(auth, name)?);
+pub(super) fn issue(auth: &Auth, name: &str, expires: Duration) -> Option<String> {
+    let key = key_for(auth.token_key()?, password_hash(auth, name)?);
     let revision = auth.user(name)?.valid_from;
     let expires = millis(expires);
     let mut token = [&revision.to_be_bytes(), &expires.to_be_bytes(), name.as_bytes()].concat();
@@ -51,15 +46,15 @@ pub(super) fn issue(auth: &Auth, level: FeatureLevel, name: &str, expires: Durat
     Some(URL_SAFE_NO_PAD.encode(token))
 }
 
-/// Returns the content of a token that is signed with `key`, and is of the kind that `level` calls for.
-pub(super) fn verify(auth: &Auth, key: &Secret, level: FeatureLevel, token: &[u8]) -> Option<Verified> {
+/// Returns the content of a token that is signed with `key`.
+pub(super) fn verify(auth: &Auth, key: &Secret, token: &[u8]) -> Option<Verified> {
     let token = URL_SAFE_NO_PAD.decode(token).ok()?;
     let (content, mac) = token.split_last_chunk::<MAC_BYTES>()?;
     let mut fields = content;
     let (revision, expires) = (fields.try_get_u64().ok()?, fields.try_get_u64().ok()?);
     let name = str::from_utf8(fields).ok()?;
     let hash = password_hash(auth, name)?;
-    hmac::verify(&key_for(key, level, hash), content, mac).ok()?;
+    hmac::verify(&key_for(key, hash), content, mac).ok()?;
     Some(Verified {
         actor: Actor {
             name: name.into(),

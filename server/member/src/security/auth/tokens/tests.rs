@@ -7,7 +7,6 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use kelson_storage::auth::{AuthChange, ROOT, Secret};
-use kelson_storage::feature_level::FeatureLevel::{Three, Two};
 use serde_json::json;
 
 use super::*;
@@ -62,15 +61,13 @@ fn jwt(
 }
 
 fn accepts(tokens: &Tokens, auth: &Auth, token: &str, seconds: u64) -> bool {
-    tokens
-        .verify(auth, Three, token.as_bytes(), at(seconds))
-        .is_some()
+    tokens.verify(auth, token.as_bytes(), at(seconds)).is_some()
 }
 
 #[test]
 fn a_simple_token_lives_for_the_ttl_after_its_issue_or_its_last_use_on_a_member() {
     let (auth, used) = (enabled(), simple());
-    let token = simple().issue(&auth, Three, ROOT, at(0)).unwrap();
+    let token = simple().issue(&auth, ROOT, at(0)).unwrap();
     assert!(accepts(&used, &auth, &token, 299));
     assert!(!accepts(&simple(), &auth, &token, 300));
     assert!(accepts(&used, &auth, &token, 598));
@@ -80,7 +77,7 @@ fn a_simple_token_lives_for_the_ttl_after_its_issue_or_its_last_use_on_a_member(
 #[test]
 fn a_remembered_simple_token_ends_with_the_password_or_the_switch() {
     let (auth, tokens) = (enabled(), simple());
-    let token = tokens.issue(&auth, Three, ROOT, at(0)).unwrap();
+    let token = tokens.issue(&auth, ROOT, at(0)).unwrap();
     assert!(accepts(
         &tokens,
         &auth.with(AuthChange::RoleAdd { role: "r".into() }).unwrap(),
@@ -116,14 +113,14 @@ fn a_token_of_a_copy_is_refused_once_the_passwords_differ() {
         simple(),
         jwt(directory.path(), "HS256", None, Some("secret")).unwrap(),
     ] {
-        let token = tokens.issue(&copy, Three, ROOT, at(0)).unwrap();
+        let token = tokens.issue(&copy, ROOT, at(0)).unwrap();
         assert!(!accepts(&tokens, &original, &token, 0));
         assert!(accepts(&tokens, &copy, &token, 0));
         assert!(!accepts(&tokens, &original, &token, 0), "it is remembered");
     }
 }
 
-/// Signs a token for `name` as release 0.2.0 does, which takes only the key.
+/// Signs a token for `name` with the replicated key alone.
 fn unbound(auth: &Auth, name: &str) -> String {
     use aws_lc_rs::hmac;
     let numbers = [auth.user(name).unwrap().valid_from, at(300).wall.as_secs() * 1000].map(u64::to_be_bytes);
@@ -135,9 +132,9 @@ fn unbound(auth: &Auth, name: &str) -> String {
 #[test]
 fn an_established_token_outlasts_the_key_but_not_its_user_or_its_lifetime() {
     let (tokens, auth) = (simple(), enabled());
-    let token = tokens.issue(&auth, Three, ROOT, at(0)).unwrap();
+    let token = tokens.issue(&auth, ROOT, at(0)).unwrap();
     let accepts_on = |established: &Established, auth: &Auth, seconds| {
-        let identity = tokens.verify_again(auth, Three, token.as_bytes(), at(seconds), established);
+        let identity = tokens.verify_again(auth, token.as_bytes(), at(seconds), established);
         identity.is_some()
     };
     let (stream, change) = (Established::default(), |auth: &Auth, change| {
@@ -166,11 +163,9 @@ fn an_established_token_outlasts_the_key_but_not_its_user_or_its_lifetime() {
 }
 
 #[test]
-fn the_token_of_release_0_2_0_is_issued_and_accepted_only_at_level_2() {
+fn a_token_that_is_not_bound_to_the_password_hash_is_refused() {
     let auth = enabled();
     let token = unbound(&auth, ROOT);
-    assert_eq!(simple::issue(&auth, Two, ROOT, at(300).wall).unwrap(), token);
-    assert!(simple().verify(&auth, Two, token.as_bytes(), at(0)).is_some());
     assert!(!accepts(&simple(), &auth, &token, 0));
 }
 
@@ -180,10 +175,8 @@ fn a_user_who_cannot_log_in_has_no_simple_token() {
         let user = "certified".to_owned();
         let auth = enabled().with(AuthChange::UserAdd { user, hash }).unwrap();
         let token = unbound(&auth, "certified");
-        for level in [Two, Three] {
-            assert!(simple().issue(&auth, level, "certified", at(0)).is_err());
-            assert!(simple().verify(&auth, level, token.as_bytes(), at(0)).is_none());
-        }
+        assert!(simple().issue(&auth, "certified", at(0)).is_err());
+        assert!(simple().verify(&auth, token.as_bytes(), at(0)).is_none());
     }
 }
 
@@ -195,7 +188,7 @@ fn a_remembered_simple_token_ends_with_its_key() {
     let rekeyed = keyless.with(AuthChange::SetTokenKey { token_key }).unwrap();
     for later in [keyless, rekeyed] {
         let tokens = simple();
-        let token = tokens.issue(&auth, Three, ROOT, at(0)).unwrap();
+        let token = tokens.issue(&auth, ROOT, at(0)).unwrap();
         assert!(accepts(&tokens, &auth, &token, 0));
         assert!(!accepts(&tokens, &later, &token, 0));
     }
@@ -208,16 +201,16 @@ fn no_changed_or_truncated_token_is_accepted() {
         simple(),
         jwt(directory.path(), "HS256", None, Some("secret")).unwrap(),
     ] {
-        let token = tokens.issue(&auth, Three, ROOT, at(0)).unwrap().into_bytes();
+        let token = tokens.issue(&auth, ROOT, at(0)).unwrap().into_bytes();
         for place in 0..token.len() {
             let mut changed = token.clone();
             changed[place] = if token[place] == b'A' { b'Q' } else { b'A' };
             for bad in [&changed[..], &token[..place]] {
-                assert!(tokens.verify(&auth, Three, bad, at(0)).is_none(), "byte {place}");
+                assert!(tokens.verify(&auth, bad, at(0)).is_none(), "byte {place}");
             }
         }
         assert!(tokens.remembered.lock().tokens.is_empty());
-        assert!(tokens.verify(&auth, Three, &token, at(0)).is_some());
+        assert!(tokens.verify(&auth, &token, at(0)).is_some());
     }
 }
 
@@ -275,11 +268,11 @@ fn jwt_without_claims_or_of_another_algorithm_is_invalid() {
 fn a_jwt_is_not_extended_by_use_and_is_outdated_by_any_change() {
     let (auth, directory) = (enabled(), tempfile::tempdir().unwrap());
     let tokens = jwt(directory.path(), "HS512", None, Some("secret")).unwrap();
-    let token = tokens.issue(&auth, Three, ROOT, at(0)).unwrap();
+    let token = tokens.issue(&auth, ROOT, at(0)).unwrap();
     let later = auth.with(AuthChange::RoleAdd { role: "r".into() }).unwrap();
     let is_outdated = |auth| {
         tokens
-            .verify(auth, Three, token.as_bytes(), at(299))
+            .verify(auth, token.as_bytes(), at(299))
             .unwrap()
             .is_outdated
     };
@@ -317,7 +310,7 @@ fn jwt_keys_of_every_family_sign_and_their_public_halves_verify() {
             |public: Option<&str>, private: Option<&str>| jwt(directory.path(), method, public, private);
         let token = load(None, Some(&key.serialize_pem()))
             .unwrap()
-            .issue(&auth, Three, ROOT, at(0))
+            .issue(&auth, ROOT, at(0))
             .unwrap();
         let certificate = rcgen::CertificateParams::default()
             .self_signed(key)
@@ -328,7 +321,7 @@ fn jwt_keys_of_every_family_sign_and_their_public_halves_verify() {
             assert!(accepts(&verifier, &auth, &token, 0), "{method}");
             assert!(
                 verifier
-                    .issue(&auth, Three, ROOT, at(0))
+                    .issue(&auth, ROOT, at(0))
                     .unwrap_err()
                     .text()
                     .contains("verify-only")
