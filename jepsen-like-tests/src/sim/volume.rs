@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kelson_storage::disk::{Disk, DiskFile, DiskSpace};
+use kelson_storage::disk::{Disk, DiskFile, DiskSpace, SpaceReport};
 use kelson_storage::encoding::Encoding;
 use parking_lot::Mutex;
 
@@ -122,12 +122,10 @@ impl Disk for Mounted {
         Ok(())
     }
 
-    fn space(&self, _: &Path) -> io::Result<DiskSpace> {
+    fn space(&self, _: &Path) -> io::Result<SpaceReport> {
         let free_blocks = self.volume.free_blocks.load(Ordering::Relaxed);
-        Ok(DiskSpace::new(
-            free_blocks * BLOCK_BYTES,
-            self.volume.total_bytes.load(Ordering::Relaxed),
-        ))
+        let total_bytes = self.volume.total_bytes.load(Ordering::Relaxed);
+        Ok(DiskSpace::new(free_blocks * BLOCK_BYTES, total_bytes).into())
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {

@@ -1,12 +1,12 @@
 //! [`SpaceKeeper`]: gathers the facts about this member's space, and carries out what [`decide`] makes of
 //! them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kelson_storage::disk::{Disk, DiskSpace};
+use kelson_storage::disk::DiskSpace;
 use kelson_storage::store::{StoreReader, WaitingCompaction};
 use kelson_storage::tables::FileUsage;
 use openraft::async_runtime::WatchReceiver;
@@ -132,12 +132,6 @@ impl Node {
     }
 }
 
-/// Returns the space of the file system of `directory`, or `None` if that reports no size, as some network
-/// file systems do.
-pub(super) fn volume_of(disk: &dyn Disk, directory: &Path) -> Option<DiskSpace> {
-    disk.space(directory).ok().filter(|space| space.total_bytes > 0)
-}
-
 /// The task that keeps a member within its space.
 pub(super) struct SpaceKeeper {
     pub(super) environment: Environment,
@@ -220,7 +214,7 @@ impl SpaceKeeper {
         let measure = move || {
             Ok((
                 check_files(),
-                directories.map(|directory| volume_of(&*disk, &directory)),
+                directories.map(|directory| DiskSpace::of(&*disk, &directory)),
             ))
         };
         let (finding, [data_volume, log_volume]) = self

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kelson_proto::peer;
-use kelson_storage::disk::Disk;
+use kelson_storage::disk::{Disk, DiskSpace};
 use kelson_storage::error::Fault;
 use kelson_storage::mutant;
 use kelson_storage::snapshot::{ImageReader, temporary_beside};
@@ -234,9 +234,9 @@ impl PeerService {
 /// Fails if a snapshot that is being written to `directory` is about to fill the disk, which would stop the
 /// member.
 fn check_space(disk: &dyn Disk, directory: PathBuf) -> Result<(), Fault> {
-    match disk.space(&directory) {
+    match DiskSpace::of(disk, &directory) {
         // A snapshot may use most of the reserve, because it can replace a much larger database.
-        Ok(space) if space.free_bytes < space.last_reserve_bytes() => Err(Fault::Unusable {
+        Some(space) if space.is_below_last_reserve() => Err(Fault::Unusable {
             path: directory,
             what: "the disk has no space for the snapshot beside the database; enlarge it, or compact the cluster".to_owned(),
         }),

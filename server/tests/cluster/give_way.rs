@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kelson_launcher::client::{put, single};
 use kelson_launcher::eventually;
-use kelson_storage::disk::Disk;
+use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::os::RealDisk;
 
 use crate::cluster::fail_points::ask;
@@ -191,9 +191,7 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
             .expect_err("there is no such lease");
     }
     let revision = client.put("k/last", "").await;
-    let space = RealDisk::new()
-        .space(cluster.data(leader))
-        .expect("the disk tells");
+    let space = DiskSpace::of(&RealDisk::new(), cluster.data(leader)).expect("the disk tells");
     eventually("the follower", || async {
         (cluster.status(away).await?.header?.revision >= revision).then_some(())
     })

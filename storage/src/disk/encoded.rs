@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Disk, DiskFile, DiskSpace};
+use super::{Disk, DiskFile, SpaceReport};
 use crate::encoding::Encoding;
 
 /// Another disk with an [`Encoding`]. The database, the WAL and the index file take theirs from the disk that
@@ -55,7 +55,7 @@ impl Disk for EncodedDisk {
         self.disk.try_exists(path)
     }
 
-    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
+    fn space(&self, path: &Path) -> io::Result<SpaceReport> {
         self.disk.space(path)
     }
 

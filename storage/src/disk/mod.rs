@@ -27,7 +27,7 @@ use std::time::Duration;
 
 pub use self::encoded::EncodedDisk;
 pub use self::small_file::SmallFile;
-pub use self::space::DiskSpace;
+pub use self::space::{DiskSpace, SpaceReport};
 use crate::encoding::Encoding;
 
 /// Files and directories below some root. Paths are whole paths.
@@ -52,8 +52,9 @@ pub trait Disk: Send + Sync + 'static {
     fn try_exists(&self, path: &Path) -> io::Result<bool> {
         Ok(self.exists(path))
     }
-    /// Returns the space of the file system that holds `path`, or `Unsupported` if the disk cannot tell.
-    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
+    /// Returns what the file system of `path` reports about its space, or `Unsupported` if the disk cannot
+    /// tell. [`DiskSpace::measure`] interprets the report.
+    fn space(&self, _path: &Path) -> io::Result<SpaceReport> {
         Err(io::ErrorKind::Unsupported.into())
     }
     /// Returns the encoding in which the crate writes files on this disk; see [`EncodedDisk`].

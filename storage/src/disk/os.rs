@@ -18,7 +18,7 @@ use rustix::fs::FlockOperation;
 
 use super::direct_io::Direct;
 use super::owner;
-use crate::disk::{Disk, DiskFile, DiskSpace};
+use crate::disk::{Disk, DiskFile, DiskSpace, SpaceReport};
 use crate::platform::platform;
 
 /// Mode of a new directory: its owner only.
@@ -137,18 +137,19 @@ impl Disk for RealDisk {
         std::fs::rename(from, to)
     }
 
-    fn space(&self, path: &Path) -> io::Result<DiskSpace> {
+    fn space(&self, path: &Path) -> io::Result<SpaceReport> {
         let stats = rustix::fs::statvfs(path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
         let metadata = path.metadata()?;
         let device = std::os::unix::fs::MetadataExt::dev(&metadata);
         let free_blocks = platform().writable_blocks(&metadata, &stats);
-        Ok(DiskSpace {
+        Ok(SpaceReport::from(DiskSpace {
+            unprivileged_bytes: bytes(stats.f_bavail),
             // A file system that creates inodes on demand, such as Btrfs, reports that it has none.
             free_inodes: (stats.f_files > 0).then_some(stats.f_favail),
             device: Some(device),
             ..DiskSpace::new(bytes(free_blocks), bytes(stats.f_blocks))
-        })
+        }))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 use super::Tables;
 use super::engine::format::PAGE_BYTES;
 use super::schema::counts::Counts;
+use crate::disk::DiskSpace;
 use crate::error::Fault;
 use crate::revision::Revision;
 
@@ -220,9 +221,13 @@ impl Tables {
         }
     }
 
+    fn space(&self) -> Option<DiskSpace> {
+        DiskSpace::of(&*self.disk, self.path.parent().unwrap_or(&self.path))
+    }
+
     /// Checks that `bytes` can be written without using up the reserve.
     pub(super) fn check_room(&self, bytes: u64) -> Result<(), Fault> {
-        let Ok(space) = self.disk.space(self.path.parent().unwrap_or(&self.path)) else {
+        let Some(space) = self.space() else {
             return Ok(());
         };
         let needed = bytes + space.rewrite_reserve_bytes();

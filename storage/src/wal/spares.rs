@@ -17,13 +17,11 @@ use super::allocation::{self, Allocation};
 use super::growth::Growth;
 use super::sector::{Generation, SECTOR_BYTES};
 use super::segment::{self, LastUse, Name, Spare};
-use crate::disk::{Disk, DiskSpace};
+use crate::disk::Disk;
 use crate::error::Fault;
 
 /// Spares kept ready: one to continue with, one in reserve for a full disk.
 pub(super) const SPARES_KEPT: usize = 2;
-/// Free inodes that spares leave to the files that the member replaces atomically.
-const INODES_LEFT: u64 = 4;
 /// Maximum bytes of zeros written and synced in one step. An append may have to wait for a step, which takes
 /// a few milliseconds.
 const FILL_STEP_BYTES: u64 = 1024 * 1024;
@@ -405,14 +403,8 @@ impl Spares {
         if self.is_allocating() {
             return Ok(());
         }
-        // A spare can wait, whereas the database and the member's small files need the last space to keep it
-        // running.
-        let takes_the_rest = |space: DiskSpace| {
-            let lacks_bytes =
-                space.total_bytes > 0 && space.free_bytes < self.segment_bytes + space.last_reserve_bytes();
-            lacks_bytes || space.free_inodes.is_some_and(|free| free <= INODES_LEFT)
-        };
-        if self.disk.space(&self.directory).is_ok_and(takes_the_rest) {
+        let report = self.disk.space(&self.directory);
+        if report.is_ok_and(|report| !report.has_room_for_spare(self.segment_bytes)) {
             self.out_of_space = true;
             return Ok(());
         }

@@ -3,19 +3,18 @@
 
 use std::path::Path;
 
-use kelson_storage::disk::Disk;
+use kelson_storage::disk::{Disk, DiskSpace};
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::wal::{Recovered, Wal, WalOptions};
 
-use crate::node::space::volume_of;
 use crate::space::decision::log_limit;
 
 /// Deletes the spares of the closed log in `directory` if its disk is full, because opening the database
 /// writes to it.
 pub(super) fn delete_spares(disk: &dyn Disk, directory: &Path) -> Result<(), Fault> {
-    match volume_of(disk, directory) {
-        Some(volume) if volume.free_bytes < volume.reserve_bytes() => Wal::delete_spares(disk, directory),
+    match DiskSpace::of(disk, directory) {
+        Some(volume) if volume.is_below_reserve() => Wal::delete_spares(disk, directory),
         _ => Ok(()),
     }
 }
@@ -28,7 +27,7 @@ pub(super) fn shrink_log(
     recovered: &mut Recovered,
     checkpoint: Option<LogPosition>,
 ) -> Result<(), Fault> {
-    let Some(volume) = volume_of(disk, &options.directory) else {
+    let Some(volume) = DiskSpace::of(disk, &options.directory) else {
         return Ok(());
     };
     let (limit, reader) = (

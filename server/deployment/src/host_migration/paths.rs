@@ -4,6 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
+use kelson_storage::disk::DiskSpace;
+use kelson_storage::disk::os::RealDisk;
+
 /// Kelson's settings.
 pub(super) const ENVIRONMENT_FILE: &str = "/etc/kelson/kelson.env";
 
@@ -107,10 +110,9 @@ pub(super) fn can_rename(one: &Path, other: &Path) -> bool {
 }
 
 /// Returns the bytes that are free for an ordinary user on the file system of `path`. Returns `None` if the
-/// file system reports no size, as ramfs and some FUSE and network file systems do.
+/// file system reports no size.
 pub(super) fn free_bytes(path: &Path) -> Option<u64> {
-    let space = rustix::fs::statvfs(existing_ancestor(path)).ok()?;
-    (space.f_blocks > 0).then(|| space.f_bavail.saturating_mul(space.f_frsize))
+    DiskSpace::of(&RealDisk::new(), existing_ancestor(path)).map(|space| space.unprivileged_bytes)
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -37,6 +37,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use kelson_storage::archive::{Records, SEGMENT_BYTES_MAX};
+use kelson_storage::disk::DiskSpace;
+use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::{Database, KeyFilter, Merge, MergeError};
 use kelson_storage::sys::parallel;
@@ -45,7 +47,6 @@ use super::bucket::Bucket;
 use super::catalog::Catalog;
 use super::name::{Content, File};
 use super::route::{Route, Target};
-use crate::backup::space::free_bytes;
 use crate::base::envelope::{self, Identities};
 use crate::base::write_behind::write_behind;
 
@@ -316,11 +317,8 @@ impl Reader {
     /// half of the free space, because the merge needs the other half for its copy of the values.
     fn unpack(&self, file: &File, mut content: impl Read) -> Result<std::fs::File, ReadError> {
         let (mut unpacked, mut buffer) = (self.scratch_file()?, vec![0; 512 * 1024]);
-        // Some network file systems always report 0 free bytes, so 0 is treated as unknown.
-        let mut room = free_bytes(&self.scratch)
-            .ok()
-            .filter(|free| *free > 0)
-            .map_or(u64::MAX, |free| free / 2);
+        let space = DiskSpace::of(&RealDisk::new(), &self.scratch);
+        let mut room = space.and_then(DiskSpace::unpacked_bytes_max).unwrap_or(u64::MAX);
         let copy = |output: &mut dyn Write| loop {
             let read = content
                 .read(&mut buffer)

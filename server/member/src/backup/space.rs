@@ -1,19 +1,13 @@
-//! The free space of a file system, and the part of it that is kept for the member.
+//! Keeps backups and archives from filling a file system that also holds the member's data.
 
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use kelson_storage::disk::Disk;
+use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 
 use crate::config::Config;
-
-/// Returns the bytes that this process can still write to the file system of `path`.
-pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    Ok(RealDisk::new().space(path)?.free_bytes)
-}
 
 /// Returns the directories of a member's data and WAL.
 pub(crate) fn own_directories(config: &Config) -> Vec<PathBuf> {
@@ -29,11 +23,13 @@ pub(crate) fn check_reserve(path: &Path, own: &[PathBuf], bytes: u64) -> Result<
     let failed = |error| Fault::io("look up", path, error);
     let device = path.metadata().map_err(failed)?.dev();
     let is_shared = |own: &PathBuf| own.metadata().is_ok_and(|own| own.dev() == device);
-    // Elsewhere a write simply fails. Some network file systems report no free space at all.
+    // Elsewhere a write simply fails.
     if !own.iter().any(is_shared) {
         return Ok(());
     }
-    let space = RealDisk::new().space(path).map_err(failed)?;
+    let Some(space) = DiskSpace::measure(&RealDisk::new(), path).map_err(failed)? else {
+        return Ok(());
+    };
     let (free, margin) = (space.free_bytes, space.backup_margin_bytes());
     if free >= bytes.saturating_add(margin) {
         return Ok(());
@@ -45,4 +41,14 @@ pub(crate) fn check_reserve(path: &Path, own: &[PathBuf], bytes: u64) -> Result<
              for the member's data on this file system"
         ),
     })
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_fits_beside_the_data_on_a_file_system_without_a_size() {
+        check_reserve(Path::new("/proc/self"), &["/proc".into()], 1 << 30).unwrap();
+    }
 }

@@ -11,12 +11,12 @@
 //! Startup works without the file, so a failure to write it does not stop the member. The file is abandoned,
 //! and the error is kept for the caller to log.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
 use super::{Checkpointer, IndexFileAge, StepEvent};
+use crate::disk::DiskSpace;
 use crate::error::Fault;
 use crate::store::index_file::{Moment, Writer as IndexFileWriter};
 use crate::tables::WriteBatch;
@@ -78,15 +78,9 @@ impl Checkpointer {
         }
     }
 
-    /// The directory that holds the database and the index file.
-    fn directory(&self) -> &Path {
-        self.shared.database.parent().unwrap_or(&self.shared.database)
-    }
-
     /// Whether the free space is below the disk's reserve, which an index file must not use up.
     pub(super) fn is_disk_full(&self) -> bool {
-        let space = self.shared.disk.space(self.directory());
-        space.is_ok_and(|space| space.free_bytes < space.reserve_bytes())
+        self.space().is_some_and(DiskSpace::is_below_reserve)
     }
 
     /// Records that the index file in progress could not be written.

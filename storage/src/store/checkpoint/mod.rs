@@ -40,6 +40,7 @@ mod rewrite;
 mod tombstones;
 mod verify;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
@@ -51,6 +52,7 @@ use self::tombstones::KeptTombstones;
 use self::verify::Verification;
 use super::index_file::{Moment, Writer as IndexFileWriter};
 use super::{COMMANDS_PER_LOCK, Shared};
+use crate::disk::DiskSpace;
 use crate::error::Fault;
 use crate::fail_point;
 use crate::mutant;
@@ -361,6 +363,16 @@ impl Checkpointer {
             self.space_is_free = tables.give_back_space()?;
         }
         Ok(true)
+    }
+
+    /// The directory that holds the database and the index file.
+    fn directory(&self) -> &Path {
+        self.shared.database.parent().unwrap_or(&self.shared.database)
+    }
+
+    /// Measures the file system of the database.
+    fn space(&self) -> Option<DiskSpace> {
+        DiskSpace::of(&*self.shared.disk, self.directory())
     }
 
     /// Writes the captured changes in one transaction, with an fsync if `durable`.

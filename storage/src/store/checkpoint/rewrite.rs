@@ -75,12 +75,11 @@ impl Checkpointer {
     /// Call it with pauses until it returns `false`, so that [`Checkpointer::close_replaced_files`] has
     /// little to free. While the disk is nearly full, one call frees several parts.
     pub fn shrink_replaced_file(&mut self) -> bool {
-        // A copy is abandoned when the disk is nearly full, and the next commit can be larger than one part.
-        let directory = self.shared.database.parent().unwrap_or(&self.shared.database);
-        let is_short = |space: DiskSpace| space.free_bytes < 2 * space.rewrite_reserve_bytes();
-        Replaced::shrink_any(&mut self.replaced, || {
-            self.shared.disk.space(directory).is_ok_and(is_short)
-        })
+        let mut replaced = std::mem::take(&mut self.replaced);
+        let is_short = || self.space().is_some_and(DiskSpace::is_near_rewrite_reserve);
+        let has_freed = Replaced::shrink_any(&mut replaced, is_short);
+        self.replaced = replaced;
+        has_freed
     }
 
     /// Closes the files that rewrites have replaced and that no reader uses, which frees their space and can

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::disk::{Disk, DiskFile, DiskSpace};
+use crate::disk::{Disk, DiskFile, DiskSpace, SpaceReport};
 use crate::tables::{LeaseRow, Row};
 use crate::testing::{FaultyDisk, Random};
 
@@ -23,6 +23,8 @@ const TIGHT_BYTES: u64 = 4 * 1024 * 1024;
 struct Volume {
     disk: Arc<dyn Disk>,
     free_bytes: AtomicU64,
+    /// 1 by default, because the reserve is a share of the size.
+    total_bytes: AtomicU64,
 }
 
 impl Disk for Volume {
@@ -47,8 +49,9 @@ impl Disk for Volume {
     fn exists(&self, path: &Path) -> bool {
         self.disk.exists(path)
     }
-    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
-        Ok(DiskSpace::new(self.free_bytes.load(Ordering::Relaxed), 0))
+    fn space(&self, _path: &Path) -> io::Result<SpaceReport> {
+        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        Ok(DiskSpace::new(free_bytes, self.total_bytes.load(Ordering::Relaxed)).into())
     }
 }
 
@@ -58,6 +61,7 @@ fn filled(disk: impl Disk, directory: &Path, free_bytes: u64) -> (Arc<Volume>, A
     let volume = Arc::new(Volume {
         disk: Arc::new(disk),
         free_bytes: free_bytes.into(),
+        total_bytes: 1.into(),
     });
     let tables = Tables::open(volume.clone(), &directory.join("db"), 64 * 1024).unwrap();
     tables.write(&rows(0..ROWS), true).unwrap();
@@ -99,6 +103,14 @@ fn attempt(tables: &Arc<Tables>) -> Result<(), Fault> {
             Err(RewriteError::Fatal(fault)) => panic!("{fault}"),
         }
     }
+}
+
+#[test]
+fn a_file_system_that_reports_no_size_is_not_full() {
+    let (volume, tables) = filled(FaultyDisk::new(), Path::new("/d"), 0);
+    attempt(&tables).unwrap_err();
+    volume.total_bytes.store(0, Ordering::Relaxed);
+    attempt(&tables).unwrap();
 }
 
 #[test]

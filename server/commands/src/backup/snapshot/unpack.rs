@@ -10,11 +10,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
+use kelson_storage::disk::DiskSpace;
+use kelson_storage::disk::os::RealDisk;
 use zip::ZipArchive;
 
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::backup::space::free_bytes;
 use kelson_member::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
 use kelson_member::data::data_dir::{HEAD_BYTES, starts_like_bbolt};
 
@@ -171,10 +172,9 @@ impl Unpacker<'_> {
     /// The most bytes of one copy. By default it leaves half of the free space, which a restore needs for its
     /// result.
     fn limit(&self) -> u64 {
-        // Some network file systems report no free space at all.
-        let free = free_bytes(self.scratch).ok().filter(|free| *free > 0);
+        let room = DiskSpace::of(&RealDisk::new(), self.scratch).and_then(DiskSpace::unpacked_bytes_max);
         self.bytes_max
-            .unwrap_or_else(|| free.map_or(UNPACKED_BYTES_MAX, |free| UNPACKED_BYTES_MAX.min(free / 2)))
+            .unwrap_or(UNPACKED_BYTES_MAX.min(room.unwrap_or(u64::MAX)))
     }
 
     fn unreadable(&self, why: impl std::fmt::Display) -> CommandError {

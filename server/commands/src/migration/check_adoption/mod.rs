@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_storage::disk::Disk;
+use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 use serde::{Deserialize, Serialize};
@@ -330,9 +330,9 @@ fn space(config: &Config, source: &Source) -> Vec<String> {
         false => source.database.bytes(),
     };
     let wal = config.wal_dir.iter().map(|wal| (wal, SPARE_BYTES));
-    let problem = |(path, needed): (&std::path::PathBuf, u64)| match RealDisk::new().space(path) {
-        // A file system that reports no size may have any amount of space.
-        Ok(space) => (space.total_bytes > 0 && space.free_bytes < needed).then(|| {
+    let disk = RealDisk::new();
+    let problem = |(path, needed): (&std::path::PathBuf, u64)| match DiskSpace::measure(&disk, path) {
+        Ok(space) => space.filter(|space| space.free_bytes < needed).map(|space| {
             format!(
                 "{} has {} MiB free, and needs {} MiB",
                 path.display(),

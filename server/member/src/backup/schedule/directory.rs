@@ -161,7 +161,9 @@ mod tests {
     #[test]
     fn space_is_reserved_on_the_members_own_file_system() {
         let scratch = tempfile::tempdir().unwrap();
-        let all = crate::backup::space::free_bytes(scratch.path()).unwrap();
+        let disk = kelson_storage::disk::os::RealDisk::new();
+        let space = kelson_storage::disk::DiskSpace::of(&disk, scratch.path());
+        let all = space.unwrap().free_bytes;
         let error = directory(scratch.path(), 1).check_space(all).unwrap_err();
         assert!(
             error.to_string().contains("reserved for the member's data"),

@@ -50,8 +50,7 @@ fn disk(text: &mut Text, health: &MemberHealth) {
             stall.map_or(0.0, |stall| stall.duration.as_secs_f64()),
         );
     }
-    // Some network and FUSE file systems report no size.
-    let space = health.space.as_ref().filter(|space| space.total_bytes > 0);
+    let space = health.space;
     for (name, help, bytes) in [
         (
             "kelson_disk_free_bytes",

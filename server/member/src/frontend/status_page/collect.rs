@@ -277,8 +277,7 @@ fn add_health(member: &mut report::Member, health: &MemberHealth) {
         .to_owned(),
         seconds: stall.duration.as_secs(),
     });
-    // Some network and FUSE file systems report no size.
-    let space = health.space.as_ref().filter(|space| space.total_bytes > 0);
+    let space = health.space;
     member.disk_free_bytes = space.map(|space| space.free_bytes);
     member.disk_total_bytes = space.map(|space| space.total_bytes);
     member.round_trip_us = health.round_trip.map(micros);
