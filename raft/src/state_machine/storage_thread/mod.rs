@@ -9,9 +9,12 @@
 //! [`rewrite`] copies the database into a new file between these steps. The steps themselves are those of
 //! [`Checkpointer`].
 
+#[path = "../../../../storage/src/background/pacing.rs"]
 mod pacing;
 mod reclaim;
+#[path = "../../../../storage/src/background/rewrite.rs"]
 mod rewrite;
+#[path = "../../../../storage/src/background/schedule/mod.rs"]
 mod schedule;
 
 use std::sync::Arc;
