@@ -1,8 +1,8 @@
 //! [`Environment`]: the disk, network and executor that a node runs on. A simulation replaces all three.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use kelson_storage::background::IndexFilePolicy;
 use kelson_storage::disk::Disk;
 use kelson_storage::limits::WAL_SEGMENT_BYTES;
 use kelson_storage::revision::LogPosition;
@@ -27,26 +27,6 @@ pub struct Environment {
     pub wal_segment_bytes: u64,
     /// When to write the index to a file, which saves the next startup from reading every row.
     pub index_files: IndexFilePolicy,
-}
-
-/// When index files are written. Small values let a simulation write many of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IndexFilePolicy {
-    /// Number of database rows below which no index file is written. Without one, startup reads every row.
-    pub from_rows: u64,
-    /// Minimum time from startup, or from the last index file, to the next. Under heavy writes it is divided
-    /// by 6. A longer time leaves more rows to read after a crash. A shorter one writes the file, about 40
-    /// bytes per key, more often.
-    pub every: Duration,
-}
-
-impl Default for IndexFilePolicy {
-    fn default() -> Self {
-        Self {
-            from_rows: 20_000,
-            every: Duration::from_secs(60),
-        }
-    }
 }
 
 /// Observes a member's applied entries, for external checkers. It is called on the apply task and must not

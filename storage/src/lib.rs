@@ -7,7 +7,7 @@
 //! The crate is synchronous and deterministic: the same log entries produce the same state on every member.
 //! It uses no async runtime, network or openraft type, and its results depend on no clock or random number
 //! (the clock in [`sys::throttle`] only decides when a background thread sleeps). The caller, `kelson-raft`,
-//! owns the threads. The only wire format written here is `mvccpb.KeyValue`, so that a stored record, a
+//! owns the threads, and tells [`background`] the time. The only wire format written here is `mvccpb.KeyValue`, so that a stored record, a
 //! response and a watch event are the same bytes. [`etcd`] reads and writes etcd's files.
 //!
 //! # Layers
@@ -17,6 +17,7 @@
 //! | Modules | Role |
 //! |---|---|
 //! | [`etcd`], [`snapshot`] | Export to and import from etcd's database, and etcd's WAL; a checkpoint as a stream of frames |
+//! | [`background`] | When checkpoints, compaction, index files and rewrites run |
 //! | [`store`] | The state machine |
 //! | [`mvcc`], [`auth`] | In-memory key index, version history and range reads; users, roles and permissions |
 //! | [`tables`], [`wal`], [`bbolt`], [`archive`] | The checkpoint database, on redb; the Raft log; the file format of etcd's database; the records of the continuous archive |
@@ -57,6 +58,7 @@
 
 pub mod archive;
 pub mod auth;
+pub mod background;
 pub mod bbolt;
 pub mod command;
 pub mod disk;

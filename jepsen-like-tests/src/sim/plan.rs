@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kelson_member::rpc::response_budget::RESPONSE_MEMORY_BYTES_DEFAULT;
 use kelson_raft::config::LeaderPriority;
-use kelson_raft::environment::IndexFilePolicy;
+use kelson_storage::background::IndexFilePolicy;
 use kelson_storage::testing::Random;
 
 use super::network::LinkQuality;

@@ -4,19 +4,15 @@
 //! trade its progress against request latency. `docs/internals/tuning.md` lists the values that were
 //! rejected.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use kelson_storage::limits::COMPACTION_ROWS_PER_BATCH;
-use kelson_storage::store::IndexFileAge;
-use tokio::time::Instant;
-
-use crate::environment::IndexFilePolicy;
-use crate::runtime::executor::Next;
+use crate::limits::COMPACTION_ROWS_PER_BATCH;
+use crate::store::IndexFileAge;
 
 /// Pause between two steps while there are rows to write. A longer one means larger transactions and more
 /// memory in the overlay. Each step has a fixed cost: at 20 ms, steps took 7% of the CPU time of a single
 /// client's puts.
-pub(super) const STEP_PAUSE: Duration = Duration::from_millis(50);
+pub const STEP_PAUSE: Duration = Duration::from_millis(50);
 
 /// Pause between two steps while their rows are few. At 500 puts of 2 KiB per second, the fixed cost of a
 /// step is otherwise most of the thread's work.
@@ -29,7 +25,7 @@ const STEP_BYTES: u64 = 256 * 1024;
 
 /// Minimum pause between two batches of a compaction under normal write load. A longer one delays space
 /// reclamation, and a shorter one leaves less time for other work.
-pub(super) const BATCH_PAUSE: Duration = Duration::from_millis(4);
+pub const BATCH_PAUSE: Duration = Duration::from_millis(4);
 
 /// Maximum pause between two delete batches of a compaction.
 const BATCH_PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -126,29 +122,48 @@ pub(super) const INDEX_FILE_POLL: Duration = Duration::from_secs(1);
 /// are about to follow. A wakeup that calls for the same pause does not end it, because puts wake the thread
 /// hundreds of times per second during a compaction too.
 #[derive(Default)]
-pub(super) struct Pacer {
+pub struct Pacer {
     /// The length of the pause in progress, and when it began.
     pause: Option<(Option<Duration>, Instant)>,
 }
 
 impl Pacer {
-    /// Returns the remainder of a pause of `length`, or `None` if the next step is due. The pause starts now
-    /// unless one of that length is in progress. A pause without a length lasts until there is work.
-    pub(super) fn remaining(&mut self, length: Option<Duration>) -> Option<Next> {
-        let now = Instant::now();
+    /// Returns the remainder at `now` of a pause of `length`, which is zero if the next step is due. The
+    /// pause starts now unless one of that length is in progress. `None` stands for a pause that lasts until
+    /// there is work.
+    pub fn remaining(&mut self, length: Option<Duration>, now: Instant) -> Option<Duration> {
         let in_progress = self.pause.filter(|(same, _)| *same == length);
         let (_, began) = *self.pause.insert(in_progress.unwrap_or((length, now)));
         let left = length.map(|length| length.saturating_sub(now - began));
         if left == Some(Duration::ZERO) {
             self.pause = None;
-            return None;
         }
-        Some(Next::Wait(left))
+        left
     }
 
     /// Whether the pause in progress has this length.
-    pub(super) fn is_pausing_for(&self, length: Option<Duration>) -> bool {
+    pub fn is_pausing_for(&self, length: Option<Duration>) -> bool {
         self.pause.is_some_and(|(same, _)| same == length)
+    }
+}
+
+/// When index files are written. Small values let a simulation write many of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexFilePolicy {
+    /// Number of database rows below which no index file is written. Without one, startup reads every row.
+    pub from_rows: u64,
+    /// Minimum time from startup, or from the last index file, to the next. Under heavy writes it is divided
+    /// by 6. A longer time leaves more rows to read after a crash. A shorter one writes the file, about 40
+    /// bytes per key, more often.
+    pub every: Duration,
+}
+
+impl Default for IndexFilePolicy {
+    fn default() -> Self {
+        Self {
+            from_rows: 20_000,
+            every: Duration::from_secs(60),
+        }
     }
 }
 
@@ -249,23 +264,18 @@ pub(super) fn compaction_pause(contents: IndexFileAge) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::background::test_start;
 
     /// If each wakeup ended the pause, a compaction during 500 puts per second would take twice its share of
     /// the CPU, and wait half as long for long reads.
-    #[tokio::test(start_paused = true)]
-    async fn a_wakeup_during_a_pause_does_not_end_it() {
-        let mut pacer = Pacer::default();
-        let wait = |length| Some(Next::Wait(Some(length)));
-        assert_eq!(pacer.remaining(Some(BATCH_PAUSE)), wait(BATCH_PAUSE));
-        tokio::time::advance(BATCH_PAUSE / 4).await;
-        assert_eq!(pacer.remaining(Some(BATCH_PAUSE)), wait(BATCH_PAUSE * 3 / 4));
-        tokio::time::advance(BATCH_PAUSE * 3 / 4).await;
-        assert_eq!(pacer.remaining(Some(BATCH_PAUSE)), None);
-        assert_eq!(
-            pacer.remaining(Some(BATCH_PAUSE)),
-            wait(BATCH_PAUSE),
-            "the next one"
-        );
+    #[test]
+    fn a_wakeup_during_a_pause_does_not_end_it() {
+        let (mut pacer, start) = (Pacer::default(), test_start());
+        let mut remaining = |after| pacer.remaining(Some(BATCH_PAUSE), start + after).unwrap();
+        assert_eq!(remaining(Duration::ZERO), BATCH_PAUSE);
+        assert_eq!(remaining(BATCH_PAUSE / 4), BATCH_PAUSE * 3 / 4);
+        assert_eq!(remaining(BATCH_PAUSE), Duration::ZERO);
+        assert_eq!(remaining(BATCH_PAUSE), BATCH_PAUSE, "the next one");
     }
 
     /// If a compaction of 700,000 rows is squeezed into 15 s of each minute, members at 80% of peak
@@ -313,10 +323,9 @@ mod tests {
         assert_eq!([0, 1024, 2048, 100_000].map(pause), [500, 250, 125, 50]);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn an_index_file_is_due_early_if_a_startup_would_read_much() {
-        let began = Instant::now();
-        tokio::time::advance(Duration::from_secs(3)).await;
+    #[test]
+    fn an_index_file_is_due_early_if_a_startup_would_read_much() {
+        let began = test_start();
         let is_due = |behind, void, row_bytes, took| {
             let (keys, rows) = (2_000_000, 3_000_000);
             let files = IndexFiles {
@@ -333,7 +342,7 @@ mod tests {
                 is_awaited: false,
                 row_bytes,
             };
-            files.is_due(Instant::now())
+            files.is_due(began + Duration::from_secs(3))
         };
         assert!(!is_due(100_000, false, 300, 1));
         assert!(is_due(400_000, false, 300, 1), "many rows");
@@ -345,17 +354,14 @@ mod tests {
         );
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_different_pause_restarts_the_wait_and_a_zero_pause_ends_it() {
-        let mut pacer = Pacer::default();
-        assert_eq!(pacer.remaining(None), Some(Next::Wait(None)));
-        assert_eq!(pacer.remaining(None), Some(Next::Wait(None)), "a spurious wakeup");
-        tokio::time::advance(STEP_PAUSE).await;
-        assert_eq!(
-            pacer.remaining(Some(STEP_PAUSE)),
-            Some(Next::Wait(Some(STEP_PAUSE)))
-        );
+    #[test]
+    fn a_different_pause_restarts_the_wait_and_a_zero_pause_ends_it() {
+        let (mut pacer, start) = (Pacer::default(), test_start());
+        assert_eq!(pacer.remaining(None, start), None);
+        assert_eq!(pacer.remaining(None, start), None, "a spurious wakeup");
+        let (later, zero) = (start + STEP_PAUSE, Some(Duration::ZERO));
+        assert_eq!(pacer.remaining(Some(STEP_PAUSE), later), Some(STEP_PAUSE));
         assert!(pacer.is_pausing_for(Some(STEP_PAUSE)) && !pacer.is_pausing_for(None));
-        assert_eq!(pacer.remaining(Some(Duration::ZERO)), None, "a caller waits");
+        assert_eq!(pacer.remaining(zero, later), zero, "a caller waits");
     }
 }

@@ -4,41 +4,36 @@
 //! makes the state up to one log position survive a crash. The log may be purged only up to such a position.
 //!
 //! The thread also deletes compacted rows, writes index files, verifies rows and returns free blocks to the
-//! file system, all in small batches. [`schedule`] decides what each step does and when, with the rules and
-//! constants of [`pacing`], which protect request latency. [`reclaim`] suspends the pacing on request.
-//! [`rewrite`] copies the database into a new file between these steps. The steps themselves are those of
-//! [`Checkpointer`].
+//! file system, all in small batches. [`kelson_storage::background`] decides what each step does and when,
+//! and the steps themselves are those of [`Checkpointer`]. This module has the thread and its inbox.
+//! [`reclaim`] suspends the pacing on request, and [`rewrite`] takes the requests for a rewrite.
 
-#[path = "../../../../storage/src/background/pacing.rs"]
-mod pacing;
 mod reclaim;
-#[path = "../../../../storage/src/background/rewrite.rs"]
 mod rewrite;
-#[path = "../../../../storage/src/background/schedule/mod.rs"]
-mod schedule;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use kelson_storage::background::{Demand, IndexFilePolicy, Pacer, Plan, Progress, Schedule};
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{CheckpointStep, Checkpointer, StepEvent};
 use kelson_storage::sys::throttle;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::time::Instant;
 
-use self::pacing::Pacer;
-use self::reclaim::Progress;
 use self::rewrite::Rewrites;
-use self::schedule::{Demand, Plan, Schedule};
-use crate::environment::IndexFilePolicy;
 use crate::health::{Activity, DiskMonitor};
 use crate::log::LogStorage;
 use crate::metrics::Metrics;
 use crate::runtime::executor::{Executor, Next, Running, Signal, Worker};
 use crate::runtime::fault::FaultSignal;
+
+/// Returns the time of tokio's clock, which a simulation pauses.
+fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
 
 /// A handle of the storage thread, shared by the node and the state machine.
 #[derive(Clone)]
@@ -141,7 +136,7 @@ impl StorageThread {
             metrics,
             pacer: Pacer::default(),
             rewrites: Rewrites::default(),
-            schedule: Schedule::new(index_files, Instant::now()),
+            schedule: Schedule::new(index_files, now()),
             progress: watch::Sender::new(Progress::default()),
         };
         let progress = writer.progress.subscribe();
@@ -270,13 +265,13 @@ struct Writer {
 impl Writer {
     /// Runs one step. Returns the position that it made durable, if any.
     fn write(&mut self, demand: Demand) -> Result<Option<LogPosition>, Fault> {
-        let began = Instant::now();
+        let began = now();
         let plan = self.schedule.plan(demand, began);
         if !plan.is_throttled {
             throttle::disable();
         }
         let mut checkpointer = self.shared.checkpointer.lock();
-        if began.elapsed() < plan.commit_delay && checkpointer.step_without_commit()? {
+        if now() - began < plan.commit_delay && checkpointer.step_without_commit()? {
             self.schedule.record_scan();
             return Ok(None);
         }
@@ -296,11 +291,10 @@ impl Writer {
         }
         drop(checkpointer);
 
-        self.metrics.backend_commit.observe(began.elapsed());
-        self.schedule
-            .record_commit(plan, &step, row_bytes, began..Instant::now());
+        self.metrics.backend_commit.observe(now() - began);
+        self.schedule.record_commit(plan, &step, row_bytes, began..now());
         if plan.is_durable {
-            self.metrics.checkpoint.observe(began.elapsed());
+            self.metrics.checkpoint.observe(now() - began);
             if let Some(at) = step.durable {
                 self.publish_durable(at);
             }
@@ -330,9 +324,9 @@ impl Writer {
         let has_finished = checkpointer.finished_compaction() > finished;
         self.metrics
             .compaction
-            .record_step(began, rows, has_finished, step.compaction_pending);
+            .record_step(began.into(), rows, has_finished, step.compaction_pending);
         self.progress
-            .send_modify(|progress| progress.record(&step, checkpointer));
+            .send_modify(|progress| progress.record(&step, checkpointer, now()));
         Ok(step)
     }
 
@@ -353,8 +347,8 @@ impl Writer {
         if next == Next::End {
             return next;
         }
-        let finished = self.progress.borrow().rewritable();
-        if let Err(error) = self.rewrites.advance(&self.shared, finished) {
+        let progress = *self.progress.borrow();
+        if let Err(error) = self.rewrites.advance(&self.shared, &progress) {
             self.fault.raise(error);
             return Next::End;
         }
@@ -371,8 +365,9 @@ impl Writer {
         let (demand, checkpoints) = {
             let mut inbox = self.shared.inbox.lock();
             let demand = inbox.demand();
-            if let Some(wait) = self.pacer.remaining(self.schedule.next_pause(demand)) {
-                return wait;
+            let pause = self.pacer.remaining(self.schedule.next_pause(demand), now());
+            if pause != Some(Duration::ZERO) {
+                return Next::Wait(pause);
             }
             (inbox.dirty, inbox.commit) = (false, false);
             // The waiting callers are taken before the step captures the state. A caller that arrives later
@@ -405,9 +400,7 @@ impl Worker for Writer {
         let mut inbox = self.shared.inbox.lock();
         // Check the inbox again before sleeping. Work that arrived since the last step has already sent its
         // notification, so nothing would wake the thread for it.
-        let starts_rewrite = self
-            .rewrites
-            .can_start(&inbox.rewrites, self.progress.borrow().rewritable());
+        let starts_rewrite = self.rewrites.can_start(&inbox.rewrites, &self.progress.borrow());
         if !starts_rewrite
             && self
                 .pacer

@@ -3,30 +3,28 @@
 //! It does no I/O and reads no clock. The thread asks for a [`Plan`], carries it out, and records the result.
 
 use std::ops::Range;
-use std::time::Duration;
-
-use kelson_storage::store::{CheckpointStep, IndexFileAge, KeepTombstones};
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::pacing::{
-    BATCH_PAUSE, DURABLE_BYTES_MAX, DURABLE_EVERY, INDEX_FILE_POLL, IndexFiles, QUIET_PAUSE_PART, SCAN_PAUSE,
-    STEP_PAUSE, THROTTLED_BYTES_MAX, compaction_pause, durable_every, is_quiet, step_pause,
+    BATCH_PAUSE, DURABLE_BYTES_MAX, DURABLE_EVERY, INDEX_FILE_POLL, IndexFilePolicy, IndexFiles,
+    QUIET_PAUSE_PART, SCAN_PAUSE, STEP_PAUSE, THROTTLED_BYTES_MAX, compaction_pause, durable_every, is_quiet,
+    step_pause,
 };
-use crate::environment::IndexFilePolicy;
+use crate::store::{CheckpointStep, IndexFileAge, KeepTombstones};
 
 /// What other tasks have requested of the storage thread.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Demand {
+pub struct Demand {
     /// Apply has advanced since the last step.
-    pub(super) has_new_rows: bool,
+    pub has_new_rows: bool,
     /// A caller waits for a commit, which need not be durable.
-    pub(super) commit: bool,
+    pub commit: bool,
     /// A caller waits for a durable checkpoint.
-    pub(super) checkpoint: bool,
+    pub checkpoint: bool,
     /// A caller waits for a compaction, or for space to be reclaimed.
-    pub(super) reclaim: bool,
+    pub reclaim: bool,
     /// The thread must end after the next step.
-    pub(super) stop: bool,
+    pub stop: bool,
 }
 
 impl Demand {
@@ -38,20 +36,20 @@ impl Demand {
 
 /// What one step does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Plan {
+pub struct Plan {
     /// Whether the step is a durable checkpoint.
-    pub(super) is_durable: bool,
+    pub is_durable: bool,
     /// Whether the step starts an index file. Such a step is durable.
-    pub(super) starts_index_file: bool,
+    pub starts_index_file: bool,
     /// Whether the thread's CPU throttling stays enabled.
-    pub(super) is_throttled: bool,
+    pub is_throttled: bool,
     /// How much longer new rows may accumulate. Within that time, the step is a batch of background work
     /// without a commit, if there is such a batch. Zero if the step must commit.
-    pub(super) commit_delay: Duration,
+    pub commit_delay: Duration,
 }
 
 /// The state from which the storage thread's steps are planned.
-pub(super) struct Schedule {
+pub struct Schedule {
     /// The result of the last step that committed.
     last: CheckpointStep,
     /// When the last step that committed began, durable or not.
@@ -77,7 +75,7 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// Returns the schedule of a thread that starts at `now`.
-    pub(super) fn new(policy: IndexFilePolicy, now: Instant) -> Self {
+    pub fn new(policy: IndexFilePolicy, now: Instant) -> Self {
         Self {
             last: CheckpointStep::default(),
             last_write: now,
@@ -103,7 +101,7 @@ impl Schedule {
     }
 
     /// Returns the pause between the last step and the next one, or `None` to wait until there is work.
-    pub(super) fn next_pause(&self, demand: Demand) -> Option<Duration> {
+    pub fn next_pause(&self, demand: Demand) -> Option<Duration> {
         // A deferred compaction keeps its pauses, because it only polls for the end of a long read.
         let is_reclaiming = self.has_background_work && demand.reclaim && !self.last.compaction_waits;
         let index_file_lags =
@@ -125,7 +123,7 @@ impl Schedule {
     }
 
     /// Decides what a step that begins at `now` does.
-    pub(super) fn plan(&self, demand: Demand, now: Instant) -> Plan {
+    pub fn plan(&self, demand: Demand, now: Instant) -> Plan {
         // At a stop, a file of the final state replaces one in progress, which may have begun long ago.
         let starts_index_file = self.index_file.is_due(now) || (demand.stop && self.index_file.is_stale());
         let is_durable = demand.is_urgent()
@@ -148,7 +146,7 @@ impl Schedule {
     }
 
     /// Decides how many tombstones a compaction may keep for the index file.
-    pub(super) fn kept_tombstones(&self, demand: Demand) -> KeepTombstones {
+    pub fn kept_tombstones(&self, demand: Demand) -> KeepTombstones {
         // The number of rows is 0 until the first step has reported it.
         if (1..self.index_file.policy.from_rows).contains(&self.index_file.age.rows) {
             KeepTombstones::Never
@@ -160,25 +158,19 @@ impl Schedule {
     }
 
     /// Records whether a compaction keeps tombstones until the next index file.
-    pub(super) fn record_kept_tombstones(&mut self, awaits_index_file: bool) {
+    pub fn record_kept_tombstones(&mut self, awaits_index_file: bool) {
         self.index_file.is_awaited = awaits_index_file;
     }
 
     /// Records a batch of background work that committed nothing.
-    pub(super) fn record_scan(&mut self) {
+    pub fn record_scan(&mut self) {
         // A compaction has about as many scan batches as delete batches. They get half the pause.
         self.batch_pause = self.delete_pause().map_or(SCAN_PAUSE, |pause| pause / 2);
     }
 
     /// Records a step that carried out `plan` during `time` and committed, with the result `step`.
     /// `row_bytes` is the mean size of the database's rows after it.
-    pub(super) fn record_commit(
-        &mut self,
-        plan: Plan,
-        step: &CheckpointStep,
-        row_bytes: u64,
-        time: Range<Instant>,
-    ) {
+    pub fn record_commit(&mut self, plan: Plan, step: &CheckpointStep, row_bytes: u64, time: Range<Instant>) {
         self.record_background_work(step);
         self.record_index_file(plan, step, row_bytes, &time);
         if plan.is_durable {

@@ -1,6 +1,7 @@
 //! The schedule's decisions as tables: from the last step's result and the demand, to a plan or a pause.
 
 use super::*;
+use crate::background::test_start;
 
 /// A change to the default result of a step.
 type Change = fn(&mut CheckpointStep);
@@ -84,7 +85,7 @@ fn record(schedule: &mut Schedule, plan: Plan, change: Change, at: Instant) {
 
 /// Returns a schedule after its first step, and the time of that step.
 fn after(plan: Plan, change: Change) -> (Schedule, Instant) {
-    let start = Instant::now();
+    let start = test_start();
     let policy = IndexFilePolicy {
         from_rows: 1000,
         every: Duration::from_secs(2),

@@ -31,7 +31,8 @@
 //!
 //! A step also does a bounded amount of other work: compaction (`compaction`, `dead_rows`, `tombstones`),
 //! writing the index file (`index_files`), row verification (`verify`), and returning free blocks to the file
-//! system (hole punching). The caller also paces the steps of a `rewrite`.
+//! system (hole punching). [`crate::background`] decides when each step runs, and also paces the steps of a
+//! `rewrite`.
 
 mod compaction;
 mod dead_rows;
@@ -46,7 +47,7 @@ use std::sync::Arc;
 use parking_lot::MutexGuard;
 
 use self::compaction::{Compaction, DeleteBatch};
-pub use self::rewrite::RewriteStep;
+pub(crate) use self::rewrite::RewriteStep;
 pub use self::tombstones::KeepTombstones;
 use self::tombstones::KeptTombstones;
 use self::verify::Verification;

@@ -13,7 +13,7 @@ use crate::tables::{Replaced, Rewrite, RewriteError};
 
 /// The result of [`Checkpointer::rewrite_step`].
 #[derive(Debug)]
-pub enum RewriteStep {
+pub(crate) enum RewriteStep {
     /// More steps are needed.
     Continues,
     /// The new file has replaced the database, durably.
@@ -29,7 +29,7 @@ impl Checkpointer {
     ///
     /// # Errors
     /// The database is corrupt, or its replacement failed halfway. The member must stop.
-    pub fn rewrite_step(&mut self) -> Result<RewriteStep, Fault> {
+    pub(crate) fn rewrite_step(&mut self) -> Result<RewriteStep, Fault> {
         let tables = Arc::clone(&self.shared.tables.read());
         let resumed = self.rewrite.take().filter(|rewrite| rewrite.is_of(&tables));
         let mut rewrite = match resumed.map_or_else(|| Rewrite::begin(tables), Ok) {
@@ -56,13 +56,18 @@ impl Checkpointer {
         }
     }
 
+    /// Whether a rewrite is in progress.
+    pub(crate) fn has_rewrite(&self) -> bool {
+        self.rewrite.is_some()
+    }
+
     /// Whether a rewrite has created its copy. A rewrite that still checks the free space has not.
-    pub fn has_rewrite_copy(&self) -> bool {
+    pub(crate) fn has_rewrite_copy(&self) -> bool {
         self.rewrite.as_ref().is_some_and(Rewrite::has_copy)
     }
 
     /// Whether the rewrite needs another step before the next [`Checkpointer::step`] to gain on the writes.
-    pub fn rewrite_lags(&self) -> bool {
+    pub(crate) fn rewrite_lags(&self) -> bool {
         self.rewrite.as_ref().is_some_and(Rewrite::lags)
     }
 
@@ -74,7 +79,7 @@ impl Checkpointer {
     /// Frees a part of a file that a rewrite has replaced and that no reader uses. Returns whether it did.
     /// Call it with pauses until it returns `false`, so that [`Checkpointer::close_replaced_files`] has
     /// little to free. While the disk is nearly full, one call frees several parts.
-    pub fn shrink_replaced_file(&mut self) -> bool {
+    pub(crate) fn shrink_replaced_file(&mut self) -> bool {
         let mut replaced = std::mem::take(&mut self.replaced);
         let is_short = || self.space().is_some_and(DiskSpace::is_near_rewrite_reserve);
         let has_freed = Replaced::shrink_any(&mut replaced, is_short);
@@ -84,7 +89,7 @@ impl Checkpointer {
 
     /// Closes the files that rewrites have replaced and that no reader uses, which frees their space and can
     /// take seconds. Returns whether any remain.
-    pub fn close_replaced_files(&mut self) -> bool {
+    pub(crate) fn close_replaced_files(&mut self) -> bool {
         self.replaced.retain(Replaced::is_in_use);
         !self.replaced.is_empty()
     }

@@ -4,58 +4,13 @@
 //! The storage thread normally spreads a compaction and the hole punching after it over many seconds, to
 //! protect write latency. While a caller waits here, it does the same work without pauses.
 
-use std::time::Duration;
-
-use kelson_storage::store::{CheckpointStep, Checkpointer};
-use tokio::time::Instant;
+use kelson_storage::background::Progress;
 
 use super::{Shared, StorageThread};
 
 /// Most durable checkpoints that one call forces after the last delete. redb needs 3 to free the deleted
 /// pages; the bound keeps later compactions from prolonging the call.
 const FREEING_CHECKPOINTS_MAX: usize = 3;
-
-/// Time for which no long read must advance before rewrites stop waiting for a compaction, and copy the rows
-/// that the reads need. It is longer than reads are spared during a NOSPACE alarm, and shorter than etcdctl's
-/// timeout of 5 s.
-const READ_WAIT_MAX: Duration = Duration::from_secs(3);
-
-/// How far compaction and hole punching had come after the storage thread's last step.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Progress {
-    /// Revision of the newest compaction whose rows are all deleted.
-    pub(super) finished: Option<u64>,
-    /// Whether further durable checkpoints will free pages.
-    needs_checkpoints: bool,
-    /// Whether there are holes left to punch.
-    has_holes_to_punch: bool,
-    /// How often the long reads that the compaction waits for have advanced, and when that last changed.
-    reads: Option<(u64, Instant)>,
-}
-
-impl Progress {
-    /// Records that `checkpointer` has made `step`.
-    pub(super) fn record(&mut self, step: &CheckpointStep, checkpointer: &Checkpointer) {
-        *self = Self {
-            finished: checkpointer.finished_compaction(),
-            needs_checkpoints: step.space_pending,
-            has_holes_to_punch: step.space_is_free,
-            reads: checkpointer.waiting_compaction().map(|waiting| {
-                self.reads
-                    .filter(|(advances, _)| *advances == waiting.advances)
-                    .unwrap_or((waiting.advances, Instant::now()))
-            }),
-        };
-    }
-
-    /// Returns the revision of the newest compaction that a rewrite need not wait for.
-    pub(super) fn rewritable(&self) -> Option<u64> {
-        let is_held_up = self
-            .reads
-            .is_some_and(|(_, since)| since.elapsed() >= READ_WAIT_MAX);
-        if is_held_up { Some(u64::MAX) } else { self.finished }
-    }
-}
 
 /// Suspends the storage thread's pacing until it is dropped.
 struct Unpaced<'a>(&'a Shared);

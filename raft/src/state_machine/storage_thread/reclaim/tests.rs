@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_storage::background::{BATCH_PAUSE, IndexFilePolicy, STEP_PAUSE};
 use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::{Command, CommandId, DeleteRange, Proposal, Put, Range};
 use kelson_storage::disk::Disk;
@@ -17,8 +18,6 @@ use kelson_storage::wal::{Wal, WalOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::StorageThread;
-use super::super::pacing::{BATCH_PAUSE, STEP_PAUSE};
-use crate::environment::IndexFilePolicy;
 use crate::log::LogStorage;
 use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;

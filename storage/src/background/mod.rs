@@ -1,0 +1,29 @@
+//! Decides when the database's background work runs: commits, checkpoints, compaction, index files and
+//! rewrites.
+//!
+//! The work itself is that of [`Checkpointer`](crate::store::Checkpointer). The caller owns the thread and
+//! the clock, and passes the time in. Time decides only when work is done, and never what the store contains.
+//!
+//! | Module | Role |
+//! |---|---|
+//! | `schedule` | What the next step does, and the pause before it |
+//! | `pacing` | The rules and constants of those pauses, which protect request latency |
+//! | `progress` | How far a compaction has come, for those who wait for it |
+//! | `rewrite` | Runs a rewrite of the database between the other steps |
+
+mod pacing;
+mod progress;
+mod rewrite;
+mod schedule;
+
+pub use pacing::{BATCH_PAUSE, IndexFilePolicy, Pacer, STEP_PAUSE};
+pub use progress::Progress;
+pub use rewrite::{RewriteDriver, RewriteReport, Thread};
+pub use schedule::{Demand, Plan, Schedule};
+
+/// Returns a time from which a test counts.
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests use only differences from it")]
+fn test_start() -> std::time::Instant {
+    std::time::Instant::now()
+}
