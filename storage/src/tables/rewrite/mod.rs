@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use self::RewriteError::{Abandoned, Fatal};
 use super::room::RoomCheck;
 use super::{LeaseCheckpoints, Replaced, Tables, WriteBatch, install, temporary_beside};
 use crate::error::Fault;
@@ -43,14 +44,31 @@ pub(crate) enum RewriteError {
     Abandoned(Fault),
 }
 
-/// A copy in progress. Dropping it removes the temporary file.
+/// A rewrite in progress. Dropping it removes the temporary file.
 pub(crate) struct Rewrite {
     source: Arc<Tables>,
     temporary: PathBuf,
-    /// The check of the free space, while it is in progress. It precedes the copy.
-    room_check: Option<RoomCheck>,
-    /// `None` during the check of the free space, and once the copy is closed.
-    copy: Option<Tables>,
+    state: State,
+    /// Bytes by which the source's growth lengthens the next steps.
+    owed_bytes: usize,
+}
+
+/// A rewrite passes through these states in order. It skips the first if the disk has ample room.
+enum State {
+    /// The rows are measured, to find out whether the copy fits. No file exists yet.
+    Measuring(RoomCheck),
+    /// The temporary file is being filled.
+    Copying(Box<PartialCopy>),
+    /// The copy is closed, and has been installed or given up. No further step may follow.
+    Ended,
+}
+
+/// The new file, and how far it has come.
+///
+/// Invariant: once `deletes` and `changed_leases` are applied, the file equals the source in the rows below
+/// `next` and in the leases below `next_lease`. The file holds no other row or lease.
+struct PartialCopy {
+    tables: Tables,
     /// The first revision that has not been copied.
     next: Revision,
     /// Copied rows that the source has deleted since the last step.
@@ -59,8 +77,6 @@ pub(crate) struct Rewrite {
     next_lease: Option<i64>,
     /// The ids below `next_lease` whose lease the source has granted, changed or revoked since the last step.
     changed_leases: BTreeSet<i64>,
-    /// Bytes by which the source's growth lengthens the next steps.
-    owed_bytes: usize,
     /// Bytes of rows to copy before the source's next write, so that the copy gains on the source.
     lag_bytes: usize,
     unsynced_bytes: usize,
@@ -70,37 +86,54 @@ impl Rewrite {
     /// Starts a rewrite of `source`. If free space is scarce, the first steps only measure the rows.
     ///
     /// # Errors
-    /// The disk is known to have too little room, or the file cannot be created. `source` is not affected.
+    /// The source cannot be read, or the file cannot be created. `source` is not affected.
     pub(crate) fn begin(source: Arc<Tables>) -> Result<Self, Fault> {
         let mut rewrite = Self {
             temporary: temporary_beside(&*source.disk, source.path()),
-            room_check: source.begin_room_check()?,
+            state: State::Ended,
             source,
-            copy: None,
-            next: Revision::default(),
-            deletes: Vec::new(),
-            next_lease: Some(i64::MIN),
-            changed_leases: BTreeSet::new(),
             owed_bytes: 0,
-            lag_bytes: 0,
-            unsynced_bytes: 0,
         };
-        if rewrite.room_check.is_none() {
-            rewrite.create_copy()?;
+        match rewrite.source.begin_room_check()? {
+            Some(check) => rewrite.state = State::Measuring(check),
+            None => rewrite.create_copy()?,
         }
         Ok(rewrite)
     }
 
     fn create_copy(&mut self) -> Result<(), Fault> {
-        self.copy = Some(Tables::create(Arc::clone(&self.source.disk), &self.temporary)?);
+        self.state = State::Copying(Box::new(PartialCopy {
+            tables: Tables::create(Arc::clone(&self.source.disk), &self.temporary)?,
+            next: Revision::default(),
+            deletes: Vec::new(),
+            next_lease: Some(i64::MIN),
+            changed_leases: BTreeSet::new(),
+            lag_bytes: 0,
+            unsynced_bytes: 0,
+        }));
         // The first step has enough rows to train a dictionary, so none is stored without it.
         self.owed_bytes = 3 * STEP_BYTES;
         Ok(())
     }
 
+    fn copy(&self) -> Option<&PartialCopy> {
+        match &self.state {
+            State::Copying(copy) => Some(copy),
+            State::Measuring(_) | State::Ended => None,
+        }
+    }
+
+    /// Ends the rewrite, and returns its file if there is one.
+    fn end(&mut self) -> Option<Tables> {
+        match std::mem::replace(&mut self.state, State::Ended) {
+            State::Copying(copy) => Some(copy.tables),
+            State::Measuring(_) | State::Ended => None,
+        }
+    }
+
     /// Whether the copy exists, and so takes disk space.
     pub(crate) fn has_copy(&self) -> bool {
-        self.copy.is_some()
+        self.copy().is_some()
     }
 
     /// Whether this is a copy of `tables`.
@@ -110,6 +143,70 @@ impl Rewrite {
 
     /// Records that `batch` has been written to the source. It must be called for every write.
     pub(crate) fn follow(&mut self, batch: &WriteBatch) {
+        let bytes = batch.rows.iter().map(|(_, row)| row.kv.len() + ROW_COST_BYTES);
+        let bytes: usize = bytes.sum();
+        self.owed_bytes = self.owed_bytes.saturating_add(2 * bytes);
+        if let State::Copying(copy) = &mut self.state {
+            copy.follow(batch);
+            // Only the last commit counts. The copy may have paused during many others, and the next commit
+            // must not wait until all of those are made up for.
+            copy.lag_bytes = bytes + bytes / 4;
+        }
+    }
+
+    /// Whether the source has recently gained rows faster than the steps have copied them. Under a flood of
+    /// writes, one commit is larger than the largest step. The copy then ends only if further steps precede
+    /// the next commit.
+    pub(crate) fn lags(&self) -> bool {
+        self.copy().is_some_and(|copy| copy.lag_bytes > 0)
+    }
+
+    /// Measures or copies the next rows, and replaces the database after the last one. Returns the old file
+    /// in that case. The source must not be written meanwhile.
+    pub(crate) fn step(&mut self) -> Result<Option<Replaced>, RewriteError> {
+        let budget = STEP_BYTES.saturating_add(self.owed_bytes).min(STEP_BYTES_MAX);
+        self.owed_bytes -= budget - STEP_BYTES;
+        match &mut self.state {
+            State::Measuring(check) => {
+                if check.step(&self.source, budget).map_err(Abandoned)? {
+                    self.create_copy().map_err(Abandoned)?;
+                }
+                Ok(None)
+            }
+            State::Copying(copy) => match copy.step(&self.source, budget)? {
+                true => self.replace_source().map(Some),
+                false => Ok(None),
+            },
+            State::Ended => panic!("the rewrite has ended"),
+        }
+    }
+
+    /// Puts the complete copy in the place of the source, and returns the old file.
+    fn replace_source(&mut self) -> Result<Replaced, RewriteError> {
+        let copy = self.end().expect("the last step has completed a copy");
+        copy.close().map_err(Abandoned)?;
+        fail_point!("defragBeforeRename");
+        install(&*self.source.disk, &self.temporary, self.source.path()).map_err(Fatal)?;
+        fail_point!("defragAfterRename");
+        self.source.reopen().map(Replaced::new).map_err(Fatal)
+    }
+
+    /// Removes the name of the copy after a failed step, and returns the file so that the caller can free it
+    /// in steps. Dropping the rewrite instead would free all of its blocks in one system call.
+    pub(crate) fn abandon(mut self) -> Option<Replaced> {
+        let engine = Arc::clone(&self.end()?.newest().engine);
+        drop(self);
+        Some(Replaced::new(engine))
+    }
+}
+
+impl PartialCopy {
+    /// Records the changes of `batch` to what has been copied.
+    fn follow(&mut self, batch: &WriteBatch) {
+        assert!(
+            batch.rows.first().is_none_or(|(first, _)| *first >= self.next),
+            "a row was written behind the copy, which would miss it"
+        );
         // Mutant: rows that a compaction deletes during a rewrite stay in the copy.
         if !mutant!("rewrite-keeps-deleted") {
             self.deletes
@@ -119,97 +216,61 @@ impl Rewrite {
         let changed = granted.chain(batch.leases_removed.iter().copied());
         let is_copied = |id: &i64| self.next_lease.is_none_or(|next| *id < next);
         self.changed_leases.extend(changed.filter(is_copied));
-        let bytes = batch.rows.iter().map(|(_, row)| row.kv.len() + ROW_COST_BYTES);
-        let bytes: usize = bytes.sum();
-        self.owed_bytes = self.owed_bytes.saturating_add(2 * bytes);
-        if self.has_copy() {
-            // Only the last commit counts. The copy may have paused during many others, and the next commit
-            // must not wait until all of those are made up for.
-            self.lag_bytes = bytes + bytes / 4;
-        }
     }
 
-    /// Whether the source has recently gained rows faster than the steps have copied them. Under a flood of
-    /// writes, one commit is larger than the largest step. The copy then ends only if further steps precede
-    /// the next commit.
-    pub(crate) fn lags(&self) -> bool {
-        self.lag_bytes > 0
-    }
-
-    /// Copies the next rows, and replaces the database after the last one. Returns the old file in that case.
-    /// The source must not be written meanwhile.
-    pub(crate) fn step(&mut self) -> Result<Option<Replaced>, RewriteError> {
-        use RewriteError::{Abandoned, Fatal};
-        let budget = STEP_BYTES.saturating_add(self.owed_bytes).min(STEP_BYTES_MAX);
-        self.owed_bytes -= budget - STEP_BYTES;
+    /// Copies about `budget` bytes of rows. Returns whether the copy is complete and durable.
+    fn step(&mut self, source: &Tables, budget: usize) -> Result<bool, RewriteError> {
         self.lag_bytes = self.lag_bytes.saturating_sub(budget);
-        if let Some(check) = &mut self.room_check {
-            if check.step(&self.source, budget).map_err(Abandoned)? {
-                self.room_check = None;
-                self.create_copy().map_err(Abandoned)?;
-            }
-            return Ok(None);
-        }
-        self.source.check_room(0).map_err(Abandoned)?;
-        let (batch, checkpoints, is_last) = self.read(budget).map_err(Fatal)?;
+        source.check_room(0).map_err(Abandoned)?;
+        let (batch, checkpoints, is_last) = self.read(source, budget).map_err(Fatal)?;
         let is_durable = is_last || self.unsynced_bytes >= UNSYNCED_BYTES_MAX;
         if is_durable {
             self.unsynced_bytes = 0;
         }
-        let copy = self.copy.as_ref().expect("only the last step closes it");
-        copy.write_with(&batch, &checkpoints, is_durable)
+        self.tables
+            .write_with(&batch, &checkpoints, is_durable)
             .map_err(Abandoned)?;
         fail_point!("defragAfterCopyStep");
         if !is_last {
-            copy.start_write_back();
-            return Ok(None);
+            self.tables.start_write_back();
+            return Ok(false);
         }
-        let (copied, source) = (copy.contents(), self.source.contents());
+        assert!(
+            self.deletes.is_empty() && self.changed_leases.is_empty(),
+            "the complete copy lacks a change of the source"
+        );
+        let (copied, held) = (self.tables.contents(), source.contents());
         for (name, found, expected) in [
-            ("rows", copied.rows, source.rows),
-            ("leases", copied.leases, source.leases),
+            ("rows", copied.rows, held.rows),
+            ("leases", copied.leases, held.leases),
         ] {
             if found != expected {
                 let what = format!("found {found} {name}, expected {expected}");
-                return Err(Fatal(Fault::damaged(self.source.path(), 0, what)));
+                return Err(Fatal(Fault::damaged(source.path(), 0, what)));
             }
         }
-        self.copy
-            .take()
-            .map_or(Ok(()), Tables::close)
-            .map_err(Abandoned)?;
-        fail_point!("defragBeforeRename");
-        install(&*self.source.disk, &self.temporary, self.source.path()).map_err(Fatal)?;
-        fail_point!("defragAfterRename");
-        self.source
-            .reopen()
-            .map(|old| Some(Replaced::new(old)))
-            .map_err(Fatal)
-    }
-
-    /// Removes the name of the copy after a failed step, and returns the file so that the caller can free it
-    /// in steps. Dropping the rewrite instead would free all of its blocks in one system call.
-    pub(crate) fn abandon(mut self) -> Option<Replaced> {
-        let engine = Arc::clone(&self.copy.take()?.newest().engine);
-        drop(self);
-        Some(Replaced::new(engine))
+        Ok(true)
     }
 
     /// Returns the next write of the copy, with about `budget` bytes of rows, and whether it is the last.
-    fn read(&mut self, budget: usize) -> Result<(WriteBatch, LeaseCheckpoints, bool), Fault> {
+    fn read(
+        &mut self,
+        source: &Tables,
+        budget: usize,
+    ) -> Result<(WriteBatch, LeaseCheckpoints, bool), Fault> {
         let mut batch = WriteBatch {
             deletes: std::mem::take(&mut self.deletes),
-            meta: self.source.meta()?,
+            meta: source.meta()?,
             ..WriteBatch::default()
         };
-        let has_all_rows = self.read_rows(&mut batch, budget)?;
-        let checkpoints = self.read_leases(&mut batch)?;
+        let has_all_rows = self.read_rows(source, &mut batch, budget)?;
+        let checkpoints = self.read_leases(source, &mut batch)?;
         Ok((batch, checkpoints, has_all_rows && self.next_lease.is_none()))
     }
 
     /// Adds about `budget` bytes of the next rows to `batch`. Returns whether those are the last rows.
-    fn read_rows(&mut self, batch: &mut WriteBatch, budget: usize) -> Result<bool, Fault> {
-        let (mut rows, mut bytes) = (self.source.newest().rows(self.next)?, 0);
+    fn read_rows(&mut self, source: &Tables, batch: &mut WriteBatch, budget: usize) -> Result<bool, Fault> {
+        let (mut rows, mut bytes) = (source.newest().rows(self.next)?, 0);
         while let Some((revision, row)) = rows.next()? {
             if bytes >= budget {
                 return Ok(false);
@@ -224,8 +285,8 @@ impl Rewrite {
     }
 
     /// Adds the changed leases and the next [`STEP_LEASES`] leases to `batch`, and returns their checkpoints.
-    fn read_leases(&mut self, batch: &mut WriteBatch) -> Result<LeaseCheckpoints, Fault> {
-        let (source, mut found) = (self.source.newest(), Vec::new());
+    fn read_leases(&mut self, source: &Tables, batch: &mut WriteBatch) -> Result<LeaseCheckpoints, Fault> {
+        let (source, mut found) = (source.newest(), Vec::new());
         for id in std::mem::take(&mut self.changed_leases) {
             match source.leases_in(id..=id)?.next()? {
                 Some(lease) => found.push(lease),
@@ -252,7 +313,7 @@ impl Rewrite {
 
 impl Drop for Rewrite {
     fn drop(&mut self) {
-        drop(self.copy.take());
+        drop(self.end());
         // After the rename there is no such file. If this fails otherwise, the next startup removes it.
         let _ = self.source.disk.remove(&self.temporary);
     }

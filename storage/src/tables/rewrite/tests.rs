@@ -244,6 +244,15 @@ fn leases_that_are_revoked_after_a_refusal_make_room() {
 }
 
 #[test]
+#[should_panic(expected = "a row was written behind the copy")]
+fn a_row_that_the_copy_would_miss_stops_the_rewrite() {
+    let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), u64::MAX);
+    let mut rewrite = Rewrite::begin(tables).unwrap();
+    assert!(rewrite.step().ok().unwrap().is_none());
+    rewrite.follow(&rows(0..1));
+}
+
+#[test]
 fn leases_are_copied_in_steps_and_follow_their_changes() {
     const LEASES: i64 = 400;
     let (_, tables) = filled(FaultyDisk::new(), Path::new("/d"), u64::MAX);
@@ -258,7 +267,7 @@ fn leases_are_copied_in_steps_and_follow_their_changes() {
             assert!(step >= LEASES as u64 / STEP_LEASES as u64 - 5, "{step} steps");
             break;
         }
-        let before = std::mem::replace(&mut copied, rewrite.copy.as_ref().unwrap().contents().leases);
+        let before = std::mem::replace(&mut copied, rewrite.copy().unwrap().tables.contents().leases);
         assert!(copied <= before + STEP_LEASES as u64 + 2);
         // The rows are complete long before the leases, and must still follow the source.
         let mut batch = rows(ROWS + step..ROWS + step + 1);
@@ -321,7 +330,7 @@ fn an_abandoned_copy_loses_its_name_at_once_and_its_blocks_in_steps() {
     let disk = crate::disk::os::RealDisk::without_sync();
     let (_, tables) = filled(disk, scratch.path(), u64::MAX);
     let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
-    while rewrite.next < revision(ROWS / 2) {
+    while rewrite.copy().unwrap().next < revision(ROWS / 2) {
         assert!(rewrite.step().ok().unwrap().is_none());
     }
     let mut copy = rewrite.abandon().unwrap();
@@ -342,7 +351,7 @@ fn a_shortage_that_does_not_end_frees_a_file_in_several_calls() {
     let (_, tables) = filled(disk, scratch.path(), u64::MAX);
     tables.write(&rows(ROWS..4 * ROWS), true).unwrap();
     let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
-    while rewrite.next < revision(3 * ROWS) {
+    while rewrite.copy().unwrap().next < revision(3 * ROWS) {
         assert!(rewrite.step().ok().unwrap().is_none());
     }
     let mut files = [rewrite.abandon().unwrap()];
