@@ -18,7 +18,7 @@ use crate::tables::schema::fields::Fields;
 use crate::tables::schema::lease::decode_ttls;
 use crate::tables::schema::meta::{self, BadMeta};
 use crate::tables::schema::row;
-use crate::tables::{LeaseCheckpoints, Loader, Meta, Tables, WriteBatch};
+use crate::tables::{BatchLoader, LeaseCheckpoints, Meta, Tables, WriteBatch};
 
 /// Bytes of records that are collected before they are written to the new file.
 const WRITE_BYTES: usize = 2 * 1024 * 1024;
@@ -37,7 +37,7 @@ pub struct ImageReader {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// Gone when the file is closed.
-    loader: Option<Loader>,
+    loader: Option<BatchLoader>,
     /// Whether [`ImageReader::collect_index`] was called.
     collects_index: bool,
     /// What the rows so far contribute to the index, if that is collected.
@@ -91,9 +91,7 @@ impl ImageReader {
             ended: false,
         };
         let tables = Tables::create_with_cache(Arc::clone(&reader.disk), temporary, CACHE_BYTES)?;
-        let mut loader = Loader::new(tables);
-        loader.use_thread(false);
-        reader.loader = Some(loader);
+        reader.loader = Some(BatchLoader::new(tables));
         Ok(reader)
     }
 
@@ -101,7 +99,7 @@ impl ImageReader {
     /// reader then waits for the write in progress.
     pub fn write_in_background(&mut self) {
         if let Some(loader) = &mut self.loader {
-            loader.use_thread(true);
+            loader.write_in_background();
         }
     }
 

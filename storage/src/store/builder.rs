@@ -26,7 +26,7 @@ use crate::mvcc::history::History;
 use crate::mvcc::index::{Index, KeyMeta};
 use crate::mvcc::live_changes::LiveChanges;
 use crate::revision::Revision;
-use crate::tables::{LeaseCheckpoints, LeaseRow, Loader, Meta, Row, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, LeaseRow, Meta, Row, RowLoader, Tables, WriteBatch};
 
 /// Most bytes of rows, and most rows, that are collected before they are written.
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -37,7 +37,7 @@ const BATCH_ROWS_MAX: usize = 8 * 1024;
 /// error.
 pub(crate) struct Builder {
     disk: Arc<dyn Disk>,
-    loader: Loader,
+    loader: RowLoader,
     batch: WriteBatch,
     batch_bytes: usize,
     index: Index,
@@ -64,7 +64,7 @@ impl Builder {
         compact_finished: Option<u64>,
     ) -> Result<Self, Fault> {
         Ok(Self {
-            loader: Loader::new(Tables::create(Arc::clone(&disk), path)?),
+            loader: RowLoader::new(Tables::create(Arc::clone(&disk), path)?),
             disk,
             batch: WriteBatch::default(),
             batch_bytes: 0,

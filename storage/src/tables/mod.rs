@@ -50,7 +50,7 @@ use engine::Engine;
 use engine::bulk_read::BulkReader;
 use engine::reclaim::FreeSpace;
 pub use install::{install, remove_leftovers, temporary_beside};
-pub(crate) use loader::Loader;
+pub(crate) use loader::{BatchLoader, RowLoader};
 pub(crate) use read_txn::{Leases, ReadTxn, Rows};
 pub(crate) use replaced::Replaced;
 pub(crate) use rewrite::{Rewrite, RewriteError};

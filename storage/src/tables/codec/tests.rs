@@ -17,7 +17,7 @@ use crate::tables::engine::{DICTIONARIES, META, REVISIONS, STATE};
 use crate::tables::schema::envelope::FileEncoding;
 use crate::tables::schema::row::{self, Entry, Head};
 use crate::tables::{
-    LeaseRow, Loader, Meta, Rewrite, RewriteError, Row, Tables, WriteBatch, remove_leftovers,
+    LeaseRow, Meta, Rewrite, RewriteError, Row, RowLoader, Tables, WriteBatch, remove_leftovers,
 };
 use crate::testing::{DiskError, FaultyDisk, Random, Recording};
 
@@ -285,7 +285,7 @@ fn rows_that_are_compressed_ahead_of_their_write_keep_their_dictionaries() {
         // With this cache, each batch takes several transactions.
         let tables = Tables::create_with_cache(encoded, Path::new(DATABASE), 128 * 1024).unwrap();
         tables.compress_at_any_level();
-        let mut loader = Loader::new(tables);
+        let mut loader = RowLoader::new(tables);
         for kind in [1, 2, 1] {
             for _ in 0..12 {
                 loader
