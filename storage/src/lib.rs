@@ -7,8 +7,9 @@
 //! The crate is synchronous and deterministic: the same log entries produce the same state on every member.
 //! It uses no async runtime, network or openraft type, and its results depend on no clock or random number
 //! (the clock in [`sys::throttle`] only decides when a background thread sleeps). The caller, `kelson-raft`,
-//! owns the threads, and tells [`background`] the time. The only wire format written here is `mvccpb.KeyValue`, so that a stored record, a
-//! response and a watch event are the same bytes. [`etcd`] reads and writes etcd's files.
+//! owns the threads, and tells [`background`] the time. The only wire format written here is
+//! `mvccpb.KeyValue`, so that a stored record, a response and a watch event are the same bytes. [`etcd`]
+//! reads and writes etcd's files.
 //!
 //! # Layers
 //!

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kelson_storage::background::Backoff;
 use kelson_storage::encoding::KeyId;
 use kelson_storage::store::StoreReader;
 use tokio::time::Instant;
@@ -15,9 +16,6 @@ use crate::state_machine::storage_thread::StorageThread;
 
 /// Interval between two checks of the encoding.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-
-/// Pause after a rewrite that was abandoned, usually for lack of space.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// How a member stores its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,12 +55,15 @@ pub(super) struct Conversion {
 impl Conversion {
     /// Runs until the node stops.
     pub(super) async fn run(self) {
-        let mut began = None;
+        let (mut began, mut backoff) = (None, Backoff::default());
         loop {
             tokio::time::sleep(CHECK_EVERY).await;
             let (database, stale_until) = (self.store.tables().encoding_state(), self.log.stale_until());
             let key = || self.key.map_or("none".to_owned(), |key| key.to_string());
             let compression = database.compresses;
+            if !database.needs_rewrite {
+                backoff = Backoff::default();
+            }
             if !database.needs_rewrite && stale_until.is_none() {
                 if let Some(took) = began.take().map(|began: Instant| began.elapsed()) {
                     tracing::info!(
@@ -82,23 +83,38 @@ impl Conversion {
                 );
                 Instant::now()
             });
-            if self.advance(database.needs_rewrite, stale_until).await.is_none() {
+            let step = self.advance(database.needs_rewrite, stale_until, &mut backoff);
+            if step.await.is_none() {
                 return;
             }
         }
     }
 
     /// Takes the next step. Returns `None` if the node is stopping.
-    async fn advance(&self, needs_rewrite: bool, stale_until: Option<u64>) -> Option<()> {
+    async fn advance(
+        &self,
+        needs_rewrite: bool,
+        stale_until: Option<u64>,
+        backoff: &mut Backoff,
+    ) -> Option<()> {
         // Entries that are not applied yet must stay in the log.
         let applied = self.store.applied().map(|at| at.index);
         if let Some(index) = stale_until.filter(|index| Some(*index) <= applied) {
             purge_through(&self.raft, &self.storage, index).await?;
         }
-        if needs_rewrite && let Err(error) = self.storage.rewrite(None).await? {
-            tracing::warn!(error, "retry-after" = ?RETRY_AFTER, "cannot convert the database");
-            tokio::time::sleep(RETRY_AFTER).await;
+        if !needs_rewrite {
+            return Some(());
         }
+        let before = self.storage.rewrite_headroom(&self.store).await;
+        if backoff.is_due(before, Instant::now().into_std()) {
+            let Err(error) = self.storage.rewrite(None).await? else {
+                return Some(());
+            };
+            let after = self.storage.rewrite_headroom(&self.store).await;
+            let pause = backoff.record_failure(before, after, Instant::now().into_std());
+            tracing::warn!(error, "retry-within" = ?pause, "cannot convert the database");
+        }
+        tokio::time::sleep(Backoff::PAUSE_MIN).await;
         Some(())
     }
 }

@@ -10,12 +10,15 @@
 //! | `pacing` | The rules and constants of those pauses, which protect request latency |
 //! | `progress` | How far a compaction has come, for those who wait for it |
 //! | `rewrite` | Runs a rewrite of the database between the other steps |
+//! | `backoff` | When a conversion that has failed is tried again |
 
+mod backoff;
 mod pacing;
 mod progress;
 mod rewrite;
 mod schedule;
 
+pub use backoff::Backoff;
 pub use pacing::{BATCH_PAUSE, IndexFilePolicy, Pacer, STEP_PAUSE};
 pub use progress::Progress;
 pub use rewrite::{RewriteDriver, RewriteReport, Thread};

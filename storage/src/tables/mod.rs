@@ -181,8 +181,6 @@ struct WriteState {
     /// The used bytes of the newest durable commit and their overhead, once they have been read from redb's
     /// allocator.
     pages: Option<(u64, u64)>,
-    /// What the last check of the room for a rewrite has measured.
-    copy_size: Option<room::CopySize>,
     engine: Arc<Engine>,
 }
 
@@ -341,7 +339,6 @@ impl Tables {
             is_durable: false,
             free_space: FreeSpace::default(),
             pages: None,
-            copy_size: None,
             engine,
         };
         Ok(Self {

@@ -25,8 +25,6 @@ const SCANNED_GAP_BYTES_MAX: usize = 2048;
 pub(super) struct Ledger {
     pub counts: Counts,
     pub encoder: Encoder,
-    /// The rows that have been deleted since the file was opened.
-    pub deleted: Counts,
     /// The stored form of the rows of the write in progress, if they were packed in advance.
     pub packed: Option<std::vec::IntoIter<Packed>>,
 }
@@ -36,7 +34,6 @@ impl Ledger {
         Self {
             counts,
             encoder,
-            deleted: Counts::default(),
             packed: None,
         }
     }
@@ -57,7 +54,6 @@ impl Ledger {
 
     fn row_removed(&mut self, value: &[u8]) {
         self.counts.row_removed(value);
-        self.deleted.row_added(value);
         self.encoder.count(value, -1);
     }
 }

@@ -42,6 +42,7 @@ pub(crate) struct StorageThread {
     durable: watch::Receiver<Option<LogPosition>>,
     /// Closed when the thread has ended.
     progress: watch::Receiver<Progress>,
+    executor: Executor,
 }
 
 struct Shared {
@@ -146,6 +147,7 @@ impl StorageThread {
                 shared,
                 durable: receiver,
                 progress,
+                executor: executor.clone(),
             },
             thread,
         ))

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kelson_storage::background::{Progress, RewriteDriver, Thread};
 use kelson_storage::error::Fault;
-use kelson_storage::store::StepEvent;
+use kelson_storage::store::{StepEvent, StoreReader};
 use kelson_storage::sys::throttle;
 use tokio::sync::oneshot;
 
@@ -43,6 +43,14 @@ impl StorageThread {
                 _ = self.wait_until(|_| false) => None,
             }
         }
+    }
+
+    /// Measures the [headroom](kelson_storage::tables::Tables::rewrite_headroom) for a rewrite of `store`. It
+    /// is 0 if the database cannot be read, which the rewrite then reports.
+    pub(crate) async fn rewrite_headroom(&self, store: &StoreReader) -> u64 {
+        let tables = store.tables();
+        let measured = self.executor.blocking(move || tables.rewrite_headroom());
+        measured.await.unwrap_or(0)
     }
 }
 

@@ -137,7 +137,7 @@ fn no_step_of_the_room_check_reads_much_of_the_database() {
 }
 
 #[test]
-fn a_refused_rewrite_reads_no_row_again_until_space_is_freed_or_rows_are_deleted() {
+fn the_headroom_takes_no_scan_and_grows_when_space_is_freed_or_rows_are_deleted() {
     for deletes in [false, true] {
         let disk = FaultyDisk::new();
         let (volume, tables) = filled(disk.clone(), Path::new("/d"), SCARCE_BYTES);
@@ -146,8 +146,7 @@ fn a_refused_rewrite_reads_no_row_again_until_space_is_freed_or_rows_are_deleted
         tables.write(&rows(ROWS..ROWS + 10), true).unwrap();
         tables.write(&deletions(0..10), true).unwrap();
         let before = disk.bytes_read();
-        let refusal = attempt(&tables).unwrap_err().to_string();
-        assert!(refusal.contains("a rewrite needs"), "{refusal}");
+        assert_eq!(tables.rewrite_headroom().unwrap(), 0);
         assert!(disk.bytes_read() - before < 32 * 1024);
 
         if deletes {
@@ -155,6 +154,7 @@ fn a_refused_rewrite_reads_no_row_again_until_space_is_freed_or_rows_are_deleted
         } else {
             volume.free_bytes.store(TIGHT_BYTES, Ordering::Relaxed);
         }
+        assert!(tables.rewrite_headroom().unwrap() > 0);
         attempt(&tables).unwrap();
     }
 }
