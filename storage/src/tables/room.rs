@@ -90,20 +90,6 @@ impl RoomCheck {
 }
 
 impl Tables {
-    /// Checks that the disk has room for a copy of the database without compression, which a downgrade makes.
-    /// It reads every leaf of the table of rows.
-    ///
-    /// # Errors
-    /// [`Fault::Unusable`], with the bytes that are needed and those that are free; and the faults of a read.
-    pub fn check_room_to_decompress(&self) -> Result<(), Fault> {
-        let mut check = RoomCheck {
-            compresses: false,
-            ..RoomCheck::new(self)?
-        };
-        while !check.step(self, 16 * 1024 * 1024)? {}
-        Ok(())
-    }
-
     /// Starts to check that the disk has room for a rewrite, without reading a row. Returns `None` if there
     /// is room for the largest copy that rows with this many bytes can make.
     pub(super) fn begin_room_check(&self) -> Result<Option<RoomCheck>, Fault> {
