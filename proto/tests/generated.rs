@@ -69,12 +69,14 @@ fn generate(output: &Path) -> io::Result<()> {
 
 /// Generates messages, clients and servers for `files` of one directory, and returns their descriptors.
 ///
-/// Every `bytes` field becomes `bytes::Bytes`: keys and values are slices of the message they came in.
+/// Every `bytes` field becomes `bytes::Bytes`: keys and values are slices of the message they came in. The
+/// maps of peer messages are ordered, so that a message always has the same bytes.
 fn compile(directory: &str, files: &[&str], output: &Path) -> io::Result<FileDescriptorSet> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let descriptors = protox::compile(files, [directory]).map_err(io::Error::other)?;
     tonic_prost_build::configure()
         .bytes(".")
+        .btree_map(".kelson.peer")
         .out_dir(output)
         .emit_rerun_if_changed(false)
         .compile_fds(without_later_methods(descriptors.clone()))?;

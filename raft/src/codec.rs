@@ -38,21 +38,14 @@ pub(crate) fn entry_of(id: LogId, payload: Bytes) -> io::Result<Entry> {
 
 /// Encodes a membership for the store and for snapshots.
 pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
-    let marked = membership.nodes().filter(|(_, node)| node.wants_vote);
-    let extension = peer::MembershipExtension {
-        wants_vote: marked.map(|(id, _)| *id).collect(),
-    };
-    let mut bytes = membership_message(membership).encode_to_vec();
-    bytes.extend(extension.encode_to_vec());
-    bytes.into()
+    membership_message(membership).encode_to_vec().into()
 }
 
 /// Decodes the output of [`encode_membership`].
 pub(crate) fn decode_membership(bytes: Bytes) -> io::Result<Membership> {
     let undecodable = |error| invalid(format!("cannot decode a membership: {error}"));
-    let message = peer::Membership::decode(bytes.clone()).map_err(undecodable)?;
-    let extension = peer::MembershipExtension::decode(bytes).map_err(undecodable)?;
-    let marked: BTreeSet<u64> = extension.wants_vote.into_iter().collect();
+    let message = peer::Membership::decode(bytes).map_err(undecodable)?;
+    let marked: BTreeSet<u64> = message.wants_vote.into_iter().collect();
     let configs: Vec<BTreeSet<u64>> = message
         .configs
         .into_iter()
@@ -73,7 +66,9 @@ pub(crate) fn decode_membership(bytes: Bytes) -> io::Result<Membership> {
 }
 
 fn membership_message(membership: &Membership) -> peer::Membership {
+    let marked = membership.nodes().filter(|(_, node)| node.wants_vote);
     peer::Membership {
+        wants_vote: marked.map(|(id, _)| *id).collect(),
         configs: membership
             .get_joint_config()
             .iter()

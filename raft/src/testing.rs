@@ -85,7 +85,7 @@ fn describe(frame: Frame) -> Option<String> {
 fn read(frame: Frame) -> io::Result<()> {
     match frame.kind {
         Kind::Hello => {
-            decode_membership(frame.hello()?.1.membership)?;
+            decode_membership(frame.message::<peer::Hello>()?.membership)?;
         }
         Kind::Change => {
             request_of(frame.message()?)?;
@@ -117,7 +117,7 @@ fn read(frame: Frame) -> io::Result<()> {
                 term: 1,
                 peer: OWN + 1,
             };
-            let _: Result<_, _> = append_result(frame, exchange)?;
+            let _: Result<_, _> = append_result(&frame.message()?, exchange)?;
         }
         Kind::Vote | Kind::PreVote => {
             vote_request(frame, OWN, None)?;

@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kelson_proto::peer;
+use kelson_proto::peer::{self, HistoryReport};
 use kelson_storage::mutant;
 use tokio::time::Instant;
 
@@ -16,7 +16,7 @@ use super::evidence::{
     INCARNATIONS_MAX, NO_PROGRESS, SIGHTINGS_MAX, contradicts, is_void, progress_of, shows_revert,
 };
 use super::records::unless_directory_is_gone;
-use super::verdict::{Cause, HistoryReport, Meeting, Side, Verdict, verdict};
+use super::verdict::{Cause, Meeting, Side, Verdict, verdict};
 use super::{AmnesiaGuard, Exchange};
 
 /// If a newer incarnation of the peer was sighted at most this long before a connection began, an older

@@ -1,9 +1,9 @@
 //! The file `member/incarnations`, which stores this member's incarnations, its sightings of its peers and,
 //! if a peer has shown that the directory lost state, the reason why it must not be used.
 //!
-//! The layout is `KELSNINC | version u32 | crc32 u32 | IncarnationFile | Extension`, little-endian.
+//! The layout is `KELSNINC | version u32 | crc32 u32 | IncarnationFile`, little-endian.
 //!
-//! The checksum covers the protobuf messages. The file is replaced by a rename, so a crash leaves the old or
+//! The checksum covers the protobuf message. The file is replaced by a rename, so a crash leaves the old or
 //! the new one.
 
 use std::path::Path;
@@ -21,23 +21,9 @@ const VERSION: u32 = 1;
 /// Size of the magic, version and checksum, in bytes.
 const HEADER_BYTES: usize = 16;
 
-/// Maximum size of the recorded URLs, in bytes, so that the file stays within the size of a [`SmallFile`].
-const URL_BYTES_MAX: usize = 32 * 1024;
-
-/// Optional fields of an `IncarnationFile`, encoded behind it. Releases before 0.4.0 ignore and drop them.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Extension {
-    /// Set together with a refusal if the directory is an old copy of this member's own data.
-    #[prost(bool, tag = "16")]
-    pub(super) is_old_copy: bool,
-    /// The peer URLs of the other members. Startup uses them to contact the peers before it opens the
-    /// database.
-    #[prost(string, repeated, tag = "17")]
-    pub(super) peer_urls: Vec<String>,
-}
-
-/// The content of the file.
-pub(super) type Content = (peer::IncarnationFile, Extension);
+/// Size of the content above which URLs are dropped, in bytes, so that the file stays within the size of a
+/// [`SmallFile`].
+const CONTENT_BYTES_MAX: usize = 40 * 1024;
 
 /// Reads and replaces the file. Every call blocks.
 pub(super) struct IncarnationFile {
@@ -53,13 +39,13 @@ impl IncarnationFile {
     }
 
     /// Returns the content, which is empty if there is no file: release 0.1.0 writes none.
-    pub(super) fn read(&self) -> Result<Content, Fault> {
+    pub(super) fn read(&self) -> Result<peer::IncarnationFile, Fault> {
         // A truncated read fails the checksum.
         let content = self.file.read()?.map(|bytes| self.decode(&bytes));
-        content.unwrap_or_else(|| Ok(Content::default()))
+        content.unwrap_or_else(|| Ok(peer::IncarnationFile::default()))
     }
 
-    fn decode(&self, bytes: &[u8]) -> Result<Content, Fault> {
+    fn decode(&self, bytes: &[u8]) -> Result<peer::IncarnationFile, Fault> {
         let corrupt = |what: &str| {
             let remedy = "if the rest of the data directory is the member's latest, start once with a new --restored=TOKEN";
             Fault::damaged(self.file.path(), 0, format!("{what}; {remedy}"))
@@ -81,17 +67,15 @@ impl IncarnationFile {
                 ),
             });
         }
-        let content =
-            peer::IncarnationFile::decode(body).and_then(|file| Ok((file, Extension::decode(body)?)));
-        content.map_err(|error| corrupt(&error.to_string()))
+        peer::IncarnationFile::decode(body).map_err(|error| corrupt(&error.to_string()))
     }
 
     /// Replaces the content durably.
-    pub(super) fn write(&self, (content, mut extension): Content) -> Result<(), Fault> {
-        while extension.encoded_len() > URL_BYTES_MAX {
-            extension.peer_urls.pop();
+    pub(super) fn write(&self, mut content: peer::IncarnationFile) -> Result<(), Fault> {
+        while content.encoded_len() > CONTENT_BYTES_MAX && !content.peer_urls.is_empty() {
+            content.peer_urls.pop();
         }
-        let body = [content.encode_to_vec(), extension.encode_to_vec()].concat();
+        let body = content.encode_to_vec();
         let checksum = crc32fast::hash(&body).to_le_bytes();
         let bytes = [MAGIC.as_slice(), &VERSION.to_le_bytes(), &checksum, &body].concat();
         self.file.replace(&bytes)
@@ -110,9 +94,9 @@ mod tests {
         \x00\x1a\x04\x08\x02\x10\x09\x12\x13\x08\x05\x10\x06\x19\x07\x00\x00\x00\x00\x00\
         \x00\x00\x22\x04\x08\x02\x10\x09\x1a\x02\x6e\x6f";
 
-    fn content() -> Content {
+    fn content() -> peer::IncarnationFile {
         let progress = Some(peer::LogId { term: 2, index: 9 });
-        let file = peer::IncarnationFile {
+        peer::IncarnationFile {
             own: vec![peer::Incarnation {
                 number: 3,
                 nonce: 4,
@@ -125,9 +109,8 @@ mod tests {
                 progress,
             }],
             refusal: "no".to_owned(),
-            was_empty: false,
-        };
-        (file, Extension::default())
+            ..peer::IncarnationFile::default()
+        }
     }
 
     fn on(disk: &FaultyDisk) -> IncarnationFile {
@@ -139,7 +122,7 @@ mod tests {
     fn a_write_survives_a_power_cut_and_has_format_1() {
         let disk = FaultyDisk::new();
         let file = on(&disk);
-        assert_eq!(file.read().unwrap(), Content::default());
+        assert_eq!(file.read().unwrap(), peer::IncarnationFile::default());
         file.write(content()).unwrap();
         assert_eq!(disk.bytes(file.file.path()).unwrap(), FORMAT_1);
         for seed in 0..20 {
@@ -150,16 +133,13 @@ mod tests {
     #[test]
     fn urls_that_would_not_be_read_back_are_dropped() {
         let file = on(&FaultyDisk::new());
-        let extension = Extension {
+        let with_urls = |count| peer::IncarnationFile {
             is_old_copy: true,
-            peer_urls: vec!["u".repeat(1000); 640],
+            peer_urls: vec!["u".repeat(1000); count],
+            ..content()
         };
-        file.write((content().0, extension)).unwrap();
-        let (read, extension) = file.read().unwrap();
-        assert_eq!(
-            (read, extension.is_old_copy, extension.peer_urls.len()),
-            (content().0, true, 32)
-        );
+        file.write(with_urls(640)).unwrap();
+        assert_eq!(file.read().unwrap(), with_urls(40));
     }
 
     #[test]

@@ -5,13 +5,12 @@
 //! with different ids exchange no Raft messages. This file decides which id is valid, when a leader sets one,
 //! and when two members differ.
 
-use kelson_proto::peer;
+use kelson_proto::peer::{self, HistoryReport};
 use kelson_storage::command::Command;
 use kelson_storage::history_id::HistoryId;
 
 use super::AmnesiaGuard;
 use super::restore::is_restored_between;
-use super::verdict::HistoryReport;
 
 impl AmnesiaGuard {
     /// Returns the applied history id, or `None` if the cluster was restored from copies after that id was

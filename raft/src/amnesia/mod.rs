@@ -84,7 +84,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use kelson_proto::peer;
+use kelson_proto::peer::{self, HistoryReport};
 use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::history_id::HistoryId;
@@ -98,7 +98,6 @@ use self::evidence::{NO_PROGRESS, progress_message};
 use self::file::IncarnationFile;
 use self::records::Records;
 pub(crate) use self::rival::RollCall;
-pub(crate) use self::verdict::HistoryReport;
 use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
 

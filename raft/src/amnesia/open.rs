@@ -23,12 +23,12 @@ impl AmnesiaGuard {
     /// must stay stopped even if the peer that proved it is unreachable now.
     pub(crate) fn open(parts: GuardParts) -> Result<Self, Fault> {
         let file = parts.file();
-        let (mut content, mut extension) = file.read()?;
+        let mut content = file.read()?;
 
         // After `--force-new-cluster` no peer relies on the state that this member lost, so the refusal is
         // cleared. But an empty directory has no data to continue from, so it stays refused.
         if parts.is_forced && !content.was_empty {
-            extension.is_old_copy = false;
+            content.is_old_copy = false;
             content.refusal.clear();
         }
         if !content.refusal.is_empty() {
@@ -41,10 +41,10 @@ impl AmnesiaGuard {
             .retain(|seen| !parts.store.is_removed(seen.member));
         add_incarnation(&mut content.own, &parts, progress);
         let mut records = Records {
-            peer_urls: extension.peer_urls.clone(),
+            peer_urls: content.peer_urls.clone(),
             ..Records::default()
         };
-        file.write((content.clone(), extension))?;
+        file.write(content.clone())?;
         for sighting in content.sightings {
             records.sightings.merge(sighting);
         }

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use super::AmnesiaGuard;
 use super::evidence::{Merged, SIGHTINGS_MAX, Sightings, log_of};
-use super::file::{Content, Extension};
 
 /// Time between two writes of the records while only the peers' progress changes. Each write costs two
 /// fsyncs.
@@ -178,7 +177,7 @@ impl AmnesiaGuard {
     }
 
     /// Returns the content of the file, and the version of the records that it holds.
-    fn content(&self) -> (Content, u64) {
+    fn content(&self) -> (peer::IncarnationFile, u64) {
         let records = self.records.lock();
         debug_assert!(
             records.required <= records.version,
@@ -194,11 +193,9 @@ impl AmnesiaGuard {
                 String::new()
             },
             was_empty: is_marked && self.is_empty(),
-        };
-        let extension = Extension {
             is_old_copy: records.mark == Mark::OldCopy,
             peer_urls: records.peer_urls.clone(),
         };
-        ((content, extension), records.version)
+        (content, records.version)
     }
 }

@@ -29,12 +29,12 @@ pub struct Records {
 /// # Errors
 /// The records cannot be read.
 pub fn records(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<Records, Fault> {
-    let (content, extension) = IncarnationFile::of(disk, data_dir).read()?;
+    let content = IncarnationFile::of(disk, data_dir).read()?;
     Ok(Records {
         refusal: Some(content.refusal).filter(|text| !text.is_empty()),
         was_empty: content.was_empty,
-        is_old_copy: extension.is_old_copy,
-        peer_urls: extension.peer_urls,
+        is_old_copy: content.is_old_copy,
+        peer_urls: content.peer_urls,
     })
 }
 

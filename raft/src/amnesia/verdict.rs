@@ -11,23 +11,7 @@
 //!    a member, or if its own cluster was bootstrapped empty by accident. Otherwise it only closes the
 //!    connection.
 
-/// What a member tells a peer about its history. It is part of every hello and of every incarnation report.
-/// Releases before 0.4.0 send none.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct HistoryReport {
-    /// The sender's history id; 0 if it has none, or if it was restored since that was set.
-    #[prost(fixed64, tag = "1")]
-    pub(crate) id: u64,
-    /// Whether the sender's cluster was bootstrapped without data.
-    #[prost(bool, tag = "2")]
-    pub(crate) began_empty: bool,
-    /// Whether the sender has a quorum, not counting the receiver.
-    #[prost(bool, tag = "3")]
-    pub(crate) has_quorum: bool,
-    /// Whether the sender's membership has the receiver.
-    #[prost(bool, tag = "4")]
-    pub(crate) lists_receiver: bool,
-}
+use kelson_proto::peer::HistoryReport;
 
 /// One end of a connection.
 #[derive(Clone, Copy, Debug)]

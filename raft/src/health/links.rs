@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::report::Report;
+use super::report::{Report, bounded};
 
 /// Time between two exchanges with one peer. A peer's view of this member's progress lags by up to this much.
 pub(crate) const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
@@ -90,14 +90,14 @@ impl Links {
         let series = self.extended(self.peers.get(&peer).and_then(|link| link.outbound), now);
         let link = self.peers.entry(peer).or_default();
         (link.outbound, link.round_trip, link.is_closed) = (Some(series), Some(round_trip), false);
-        link.report = report.map(Report::bounded);
+        link.report = report.map(bounded);
     }
 
     pub(super) fn requested(&mut self, peer: u64, report: Option<Report>, now: Instant) {
         let series = self.extended(self.peers.get(&peer).and_then(|link| link.inbound), now);
         let link = self.peers.entry(peer).or_default();
         link.inbound = Some(series);
-        link.report = report.map(Report::bounded);
+        link.report = report.map(bounded);
     }
 
     pub(super) fn close(&mut self, peer: u64) {

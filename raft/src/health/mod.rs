@@ -31,7 +31,7 @@ pub use self::elections::{Election, ElectionReason};
 pub use self::links::OneWayLink;
 pub(crate) use self::links::{EXCHANGE_EVERY, link_timeout};
 use self::links::{Links, has_clique};
-pub(crate) use self::report::{Report, ReportExtension, ServingReport};
+pub(crate) use self::report::{Report, assumed_report, reported_priority, reported_stall};
 use crate::config::LeaderPriority;
 use crate::metrics::Gauge;
 use crate::type_config::{MembershipNow, voters_of};
@@ -229,17 +229,19 @@ impl Health {
         }
         let links = self.links.lock();
         let report = links.report_of(member, Instant::now());
-        report.map(|(report, _)| report.priority()).unwrap_or_default()
+        report
+            .map(|(report, _)| reported_priority(report))
+            .unwrap_or_default()
     }
 
     /// Returns this member's report.
     pub(crate) fn report(&self) -> Report {
         let (now, voters, admission) = (Instant::now(), self.voters(), (self.admission)());
-        let mut report = Report::of_disk(&self.disk.state(self.election_timeout, now));
+        let mut report = report::of_disk(&self.disk.state(self.election_timeout, now));
         (report.elected_in, report.election_reason) = self.elections.newest_of(self.id);
         report.certificate_expiry = *self.certificate_expiry.lock();
         report.lost_quorum_in = *self.lost_quorum_in.lock();
-        report.is_healthy = admission.is_admitted && report.stall().is_none();
+        report.is_healthy = admission.is_admitted && reported_stall(&report).is_none();
         report.leader_priority = self.priority_of(self.id).number();
         report.is_pacing = self.paced_appends.get() > 0;
         report.has_replica_flag = self.has_replica_flag;
@@ -280,8 +282,8 @@ impl Health {
         let served = neighbors.iter().filter(|(peer, report)| {
             !links.is_closed(*peer) && report.is_none_or(|report| report.is_in_quorum)
         });
-        let priorities = served.map(|(_, report)| report.map(Report::priority).unwrap_or_default());
-        let priorities = priorities.chain(report.is_in_quorum.then(|| report.priority()));
+        let priorities = served.map(|(_, report)| report.map(reported_priority).unwrap_or_default());
+        let priorities = priorities.chain(report.is_in_quorum.then(|| reported_priority(&report)));
         report.reach = priorities.clone().count() as u32;
         let with_clients = priorities.filter(|priority| *priority > LeaderPriority::WITNESS);
         report.client_reach = Some(with_clients.count() as u32);
@@ -405,11 +407,11 @@ impl Health {
     /// Returns the health of `member`; `None` for a peer without a current report.
     pub(crate) fn of(&self, member: u64) -> Option<MemberHealth> {
         if member == self.id {
-            return Some(self.report().health(member, None));
+            return Some(report::member_health(&self.report(), member, None));
         }
         let links = self.links.lock();
         let (report, round_trip) = links.report_of(member, Instant::now())?;
-        Some(report.health(member, round_trip))
+        Some(report::member_health(report, member, round_trip))
     }
 }
 

@@ -131,7 +131,7 @@ impl GiveWay {
         let voters = others.map(|id| {
             let report = reports
                 .remove(&id)
-                .map(|sent| sent.unwrap_or_else(Report::assumed));
+                .map(|sent| sent.unwrap_or_else(crate::health::assumed_report));
             let status = context.directory.statuses.get(id);
             Voter {
                 id,

@@ -21,7 +21,7 @@ use crate::config::LeaderPriority;
 use crate::election::leadership::Leadership;
 use crate::election::tenure::Tenure;
 use crate::error::TransferError;
-use crate::health::ElectionReason;
+use crate::health::{ElectionReason, reported_stall};
 use crate::network::connection::PeerContext;
 use crate::state_machine::Raft;
 
@@ -265,7 +265,7 @@ impl Transfer {
         let (voters, health) = (self.voters(), &self.context.health);
         let (own, reports) = (health.report(), health.responsive_voters());
         let priority = |id: u64| match reports.iter().find(|(peer, _)| *peer == id) {
-            Some((_, Some(report))) if report.stall().is_some() => None,
+            Some((_, Some(report))) if reported_stall(report).is_some() => None,
             Some((_, Some(report))) => Some(priority_if_fit(&own, report)),
             _ => Some(LeaderPriority::default()),
         };

@@ -10,13 +10,14 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
 use kelson_storage::feature_level::FeatureLevel;
+use prost::Message;
 
 use super::wire::{request_message, response_of};
 use super::{MemberChange, Request};
 use crate::codec::invalid;
-use crate::network::connection::Connection;
+use crate::network::connection::{Connection, own_hello};
 use crate::network::directory::feature_level_max;
-use crate::network::frame::{Frame, FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
+use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use crate::network::http::first_frame;
 use crate::network::transport::{Listener, Reader, Transport, Writer};
 
@@ -26,50 +27,15 @@ const CONNECTIONS_MAX: usize = 256;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Optional fields of a `ClusterReply`, encoded behind it in the same frame. Release 0.2.0 ignores them.
-#[derive(prost::Message)]
-pub(crate) struct ClusterReplyExtension {
-    /// The term of the sender's newest applied entry.
-    #[prost(uint64, optional, tag = "16")]
-    pub(crate) applied_term: Option<u64>,
-    /// The `--restored` token with which the sender's directory was last resumed.
-    #[prost(string, optional, tag = "17")]
-    pub(crate) resumed_with: Option<String>,
-    /// The ids of the members that the leader will promote. Releases before 0.6.0 send none.
-    #[prost(fixed64, repeated, tag = "18")]
-    pub(crate) joining_voters: Vec<u64>,
-}
-
-/// What a member reports about its cluster and itself.
-#[derive(Clone, Debug)]
-pub struct Description {
-    /// The cluster.
-    pub cluster: peer::ClusterReply,
-    /// The term of the member's newest applied entry; release 0.2.0 reports none.
-    pub applied_term: Option<u64>,
-    /// The `--restored` token with which its directory was last resumed.
-    pub resumed_with: Option<String>,
-    /// The ids of the members that were added as voters and are not promoted yet. Releases before 0.6.0
-    /// report none.
-    pub joining_voters: Vec<u64>,
-}
-
-/// As [`describe`], with what the member reports about itself.
+/// Asks the member at `url` about its cluster and itself.
 ///
 /// # Errors
 /// The member cannot be reached.
-pub async fn describe(transport: &dyn Transport, url: &str) -> io::Result<Description> {
+pub async fn describe(transport: &dyn Transport, url: &str) -> io::Result<peer::ClusterReply> {
     let mut connection = connect(transport, url).await?;
     connection.writer.put(Kind::Cluster, &peer::ClusterRequest {});
     connection.writer.flush().await?;
-    let (cluster, extension): (_, ClusterReplyExtension) =
-        connection.reader.require().await?.extended(Kind::ClusterReply)?;
-    Ok(Description {
-        cluster,
-        applied_term: extension.applied_term,
-        resumed_with: extension.resumed_with,
-        joining_voters: extension.joining_voters,
-    })
+    connection.reader.require().await?.expect(Kind::ClusterReply)
 }
 
 /// Has the member at `url` replace member `old` of cluster `cluster_id` by a new member `id`.
@@ -120,11 +86,9 @@ pub async fn offer_to_found(listener: &mut dyn Listener, cluster_id: u64, member
     let standby = Standby {
         cluster_id,
         member_id,
-        kinds: (Kind::Cluster, Kind::ClusterReply),
-        reply: &offer(cluster_id),
         timeout,
     };
-    standby.respond(listener).await;
+    standby.describe(listener, &offer(cluster_id)).await;
 }
 
 /// Whether `reply` comes from [`offer_to_found`] for the cluster `cluster_id`.
@@ -181,8 +145,8 @@ pub(crate) async fn greet(transport: &dyn Transport, url: &str) -> io::Result<(C
     };
     connection.writer.put(Kind::Hello, &hello);
     connection.writer.flush().await?;
-    let (answer, extension) = connection.reader.require().await?.hello()?;
-    if feature_level_max(&extension) < FeatureLevel::Two.number() {
+    let answer: peer::Hello = connection.reader.require().await?.expect(Kind::Hello)?;
+    if feature_level_max(&answer) < FeatureLevel::Two.number() {
         return Err(invalid(
             "it runs Kelson 0.1.0, which no member can join".to_owned(),
         ));
@@ -193,28 +157,29 @@ pub(crate) async fn greet(transport: &dyn Transport, url: &str) -> io::Result<(C
     Ok((connection, answer))
 }
 
-/// The fixed response of a member that runs no node yet to one kind of request.
-pub(crate) struct Standby<'r, M> {
+/// A member that runs no node yet, and responds to one kind of request.
+pub(crate) struct Standby {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// The kinds of the request and of the response.
-    pub(crate) kinds: (Kind, Kind),
-    pub(crate) reply: &'r M,
     /// The longest that a connection lasts.
     pub(crate) timeout: Duration,
 }
 
-impl<M: prost::Message> Standby<'_, M> {
-    /// Responds until the future is dropped. Every other connection is closed.
-    pub(crate) async fn respond(&self, listener: &mut dyn Listener) {
-        self.respond_extended(listener, |_| std::future::ready(())).await;
+impl Standby {
+    /// Responds to each [`describe`] with `reply`, as [`Self::respond`] does.
+    pub(crate) async fn describe(&self, listener: &mut dyn Listener, reply: &peer::ClusterReply) {
+        let reply = |_: peer::ClusterRequest| std::future::ready(reply.clone());
+        self.respond(listener, (Kind::Cluster, Kind::ClusterReply), reply)
+            .await;
     }
 
-    /// Like [`Standby::respond`], and appends what `extension` makes of each request to its response.
-    pub(crate) async fn respond_extended<F: Future<Output: prost::Message>>(
+    /// Responds with what `reply` makes of each request, until the future is dropped. `kinds` are those of
+    /// the request and of the response. Every other connection is closed.
+    pub(crate) async fn respond<R: Message + Default, F: Future<Output: Message>>(
         &self,
         listener: &mut dyn Listener,
-        extension: impl Fn(Frame) -> F,
+        kinds: (Kind, Kind),
+        reply: impl Fn(R) -> F,
     ) {
         let mut connections = FuturesUnordered::new();
         loop {
@@ -222,43 +187,34 @@ impl<M: prost::Message> Standby<'_, M> {
                 biased;
                 Some(_) = connections.next() => {}
                 accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                    Ok(((reader, writer), _)) => connections.push(tokio::time::timeout(self.timeout, self.serve(reader, writer, &extension))),
+                    Ok(((reader, writer), _)) => connections.push(tokio::time::timeout(self.timeout, self.serve(reader, writer, kinds, &reply))),
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 },
             }
         }
     }
 
-    async fn serve<F: Future<Output: prost::Message>>(
+    async fn serve<R: Message + Default, F: Future<Output: Message>>(
         &self,
         reader: Reader,
         writer: Writer,
-        extend: &impl Fn(Frame) -> F,
+        kinds: (Kind, Kind),
+        reply: &impl Fn(R) -> F,
     ) -> io::Result<()> {
         let (mut reader, mut writer) = (FrameReader::new(reader), FrameWriter::new(writer));
-        let not_running = || Err(invalid("this member is not running yet".to_owned()));
-        let (hello, _) = first_frame(&mut reader, &mut writer).await?.hello()?;
+        let hello: peer::Hello = first_frame(&mut reader, &mut writer).await?.expect(Kind::Hello)?;
         if (Purpose::of(hello.purpose), hello.version) != (Some(Purpose::Join), PROTOCOL_VERSION) {
-            return not_running();
+            return Err(invalid("this member is not running yet".to_owned()));
         }
         let response = peer::Hello {
             cluster_id: self.cluster_id,
             from: self.member_id,
-            version: PROTOCOL_VERSION,
-            purpose: hello.purpose,
-            ..peer::Hello::default()
+            ..own_hello(hello.purpose)
         };
-        let extension = peer::HelloExtension {
-            feature_level_max: FeatureLevel::MAX.number(),
-            ..peer::HelloExtension::default()
-        };
-        writer.put_extended(Kind::Hello, &response, &extension);
+        writer.put(Kind::Hello, &response);
         writer.flush().await?;
-        let request = reader.require().await?;
-        if request.kind != self.kinds.0 {
-            return not_running();
-        }
-        writer.put_extended(self.kinds.1, self.reply, &extend(request).await);
+        let request = reader.require().await?.expect(kinds.0)?;
+        writer.put(kinds.1, &reply(request).await);
         writer.flush().await
     }
 }

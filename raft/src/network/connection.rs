@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::future::FusedFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use kelson_proto::peer;
+use kelson_proto::peer::{self, HistoryReport};
+use kelson_storage::feature_level::FeatureLevel;
 use prost::Message;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
@@ -17,7 +18,7 @@ use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use super::link::Links;
 use super::sources::{Source, Sources, Verdict};
 use super::transport::{Reader, Transport, Writer};
-use crate::amnesia::{AmnesiaGuard, Exchange, HistoryReport};
+use crate::amnesia::{AmnesiaGuard, Exchange};
 use crate::codec::invalid;
 use crate::health::Health;
 use crate::metrics::{Metrics, OpenConnection};
@@ -92,6 +93,17 @@ impl PeerContext {
         }
     }
 
+    /// Returns what this member tells `peer` in the periodic exchange.
+    pub(crate) fn periodic_report_for(&self, peer: u64) -> peer::IncarnationReport {
+        let incarnations = self.amnesia.report_for(peer);
+        peer::IncarnationReport {
+            health: Some(self.health.report()),
+            history: Some(self.history_for(peer)),
+            bulletin: self.directory.bulletin.compose(),
+            ..incarnations
+        }
+    }
+
     /// Describes a request of `peer` with these reports, on a connection that began at `since`.
     pub(crate) fn request_of<'r>(
         &self,
@@ -125,46 +137,15 @@ impl PeerContext {
     }
 }
 
-/// Optional fields of a hello, encoded behind its `HelloExtension`. Releases before 0.4.0 ignore them.
-#[derive(prost::Message)]
-pub(crate) struct HelloExtras {
-    /// Whether the sender knows [`Kind::Alive`].
-    #[prost(bool, tag = "32")]
-    pub(crate) has_keepalives: bool,
-    #[prost(message, optional, tag = "33")]
-    pub(crate) history: Option<HistoryReport>,
-    /// Whether the sender has dialed a [`Source`] instead of a URL, and so expects that it may have reached
-    /// another member.
-    #[prost(bool, tag = "34")]
-    pub(crate) is_guess: bool,
-}
-
-impl HelloExtras {
-    /// Decodes those of the hello frame with `body`.
-    pub(crate) fn of(body: &[u8]) -> Self {
-        Self::decode(body).unwrap_or_default()
-    }
-}
-
-/// Buffers the hello of a running member.
-pub(crate) fn put_hello(
-    writer: &mut FrameWriter,
-    hello: &peer::Hello,
-    extension: &peer::HelloExtension,
-    history: HistoryReport,
-    is_guess: bool,
-) {
-    let extras = HelloExtras {
+/// Returns a hello for `purpose` with the fields that depend only on this release.
+pub(crate) fn own_hello(purpose: u32) -> peer::Hello {
+    peer::Hello {
+        version: PROTOCOL_VERSION,
+        purpose,
+        feature_level_max: FeatureLevel::MAX.number(),
         has_keepalives: true,
-        history: Some(history),
-        is_guess,
-    };
-    let parts = [
-        hello.encode_to_vec(),
-        extension.encode_to_vec(),
-        extras.encode_to_vec(),
-    ];
-    writer.put_bytes(Kind::Hello, &parts.concat());
+        ..peer::Hello::default()
+    }
 }
 
 /// The error of a connection to a member of another cluster. Start scripts search the log for etcd's exact
@@ -316,40 +297,26 @@ impl Connection {
             cluster_id: context.cluster_id,
             from: context.id,
             to: target,
-            version: PROTOCOL_VERSION,
-            purpose: purpose as u32,
-            refusal: String::new(),
-        };
-        let extension = peer::HelloExtension {
             incarnations: Some(context.amnesia.report_for(target)),
-            ..context.directory.introduction()
+            history: Some(context.history_for(target)),
+            is_guess: guess.is_some(),
+            ..context.directory.introduce(own_hello(purpose as u32))
         };
-        put_hello(
-            &mut writer,
-            &hello,
-            &extension,
-            context.history_for(target),
-            guess.is_some(),
-        );
+        writer.put(Kind::Hello, &hello);
         writer.flush_within(context.hello_timeout).await?;
         let frame = reader
             .require_within(context.hello_timeout)
             .await
             .map_err(blame_guess)?;
-        let HelloExtras {
-            has_keepalives,
-            history,
-            ..
-        } = HelloExtras::of(&frame.body);
-        let (answer, extension) = frame.hello().map_err(blame_guess)?;
+        let answer: peer::Hello = frame.expect(Kind::Hello).map_err(blame_guess)?;
         let is_target = (answer.cluster_id, answer.from) == (context.cluster_id, target);
         if guess.is_some() && !is_target {
             return Err(WRONG_ADDRESS.into());
         }
-        let report = &extension.incarnations;
-        let exchange = context.response_of(target, report.as_ref(), history, began);
-        let is_removed = answer.cluster_id == context.cluster_id && extension.removed;
-        if is_removed && context.amnesia.believes_removal(target, history) {
+        let report = &answer.incarnations;
+        let exchange = context.response_of(target, report.as_ref(), answer.history, began);
+        let is_removed = answer.cluster_id == context.cluster_id && answer.removed;
+        if is_removed && context.amnesia.believes_removal(target, answer.history) {
             context.directory.declare_removed();
         }
         // A refusal with a report may be the evidence that this member has lost state.
@@ -368,12 +335,12 @@ impl Connection {
                 answer.from
             )));
         }
-        context.directory.connected(target, feature_level_max(&extension));
+        context.directory.connected(target, feature_level_max(&answer));
         Ok(Self {
             reader,
             writer,
-            feature_level_max: feature_level_max(&extension),
-            has_keepalives,
+            feature_level_max: feature_level_max(&answer),
+            has_keepalives: answer.has_keepalives,
             open: Some(OpenConnection::new(peer)),
         })
     }

@@ -120,7 +120,7 @@ impl Directory {
 
     /// Adds the URLs in the hello of `peer` to [`Self::urls`] until the returned value is dropped. So an
     /// address that the peer has left does not delay the dials to its new one.
-    pub(crate) fn advertises(&self, peer: u64, hello: &peer::HelloExtension) -> Arc<[String]> {
+    pub(crate) fn advertises(&self, peer: u64, hello: &peer::Hello) -> Arc<[String]> {
         let urls: Arc<[String]> = hello.urls.iter().take(ADVERTISED_URLS_MAX).cloned().collect();
         let mut advertised = self.advertised.lock();
         advertised.retain(|_, urls| urls.strong_count() > 0);
@@ -128,20 +128,19 @@ impl Directory {
         urls
     }
 
-    /// Returns the hello extension with which this member dials, without its incarnation report.
-    pub(crate) fn introduction(&self) -> peer::HelloExtension {
+    /// Adds this member's membership and URLs to the `hello` with which it dials.
+    pub(crate) fn introduce(&self, hello: peer::Hello) -> peer::Hello {
         let effective = (self.effective)();
-        peer::HelloExtension {
-            feature_level_max: FeatureLevel::MAX.number(),
+        peer::Hello {
             membership_at: effective.log_id().as_ref().map(log_id_message),
             membership: encode_membership(effective.membership()),
             urls: self.advertised_urls.clone(),
-            ..peer::HelloExtension::default()
+            ..hello
         }
     }
 
     /// Keeps the membership in the hello of a peer of this cluster, if this member needs it.
-    pub(crate) fn hear(&self, hello: &peer::HelloExtension) -> io::Result<()> {
+    pub(crate) fn hear(&self, hello: &peer::Hello) -> io::Result<()> {
         let at = hello.membership_at.as_ref().map(log_id_of);
         if (self.effective)().get_node(&self.id).is_none() && at > *self.members().log_id() {
             let membership = StoredMembership::new(at, decode_membership(hello.membership.clone())?);
@@ -238,6 +237,6 @@ impl Directory {
 }
 
 /// Returns the number of the highest feature level that the sender of `hello` supports.
-pub(crate) fn feature_level_max(hello: &peer::HelloExtension) -> u32 {
+pub(crate) fn feature_level_max(hello: &peer::Hello) -> u32 {
     hello.feature_level_max.max(FeatureLevel::One.number())
 }

@@ -6,12 +6,12 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kelson_proto::peer;
+use kelson_proto::peer::{self, ServingReport};
 use kelson_storage::store::StoreReader;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::health::ServingReport;
+use crate::config::MEMBERS_MAX;
 
 /// Most characters that are kept of a peer's version.
 const RELEASE_CHARS_MAX: usize = 64;
@@ -95,12 +95,12 @@ impl PeerStatuses {
         peer::IncarnationReport {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             applied: self.applied(),
+            serving: Some(self.serving()),
             ..report
         }
     }
 
-    /// Returns the part of this member's status that [`Self::describe`] has no fields for.
-    pub(crate) fn serving(&self) -> ServingReport {
+    fn serving(&self) -> ServingReport {
         let outage = *self.outage.lock();
         ServingReport {
             is_unable: outage.is_some_and(|outage| outage.ended.is_none()),
@@ -164,14 +164,9 @@ impl PeerStatuses {
 
     /// Records the response of `peer`. `expected` is [`Self::applied_anywhere`] from before the request, so
     /// that the age of a report does not count as lag.
-    pub(crate) fn record(
-        &self,
-        peer: u64,
-        report: &peer::IncarnationReport,
-        serving: Option<ServingReport>,
-        links: Vec<u64>,
-        expected: u64,
-    ) {
+    pub(crate) fn record(&self, peer: u64, report: &peer::IncarnationReport, expected: u64) {
+        let serving = report.serving;
+        let links = report.health.iter().flat_map(|health| &health.links);
         let status = PeerStatus {
             release: report.release.chars().take(RELEASE_CHARS_MAX).collect(),
             applied: report.applied,
@@ -180,7 +175,7 @@ impl PeerStatuses {
             is_unable: serving.is_some_and(|serving| serving.is_unable),
             compacted: serving.map(|serving| serving.compacted),
             ring_began_at: serving.map(|serving| serving.ring_began_at),
-            links,
+            links: links.copied().take(MEMBERS_MAX).collect(),
             is_stopped: false,
             resumes_from: serving.and_then(|serving| serving.resumes_from),
         };

@@ -8,14 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_proto::peer;
-use prost::Message;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::contact::ContactLog;
 use crate::codec::invalid;
-use crate::config::MEMBERS_MAX;
-use crate::health::{EXCHANGE_EVERY, ReportExtension};
+use crate::health::EXCHANGE_EVERY;
 use crate::network::connection::PeerContext;
 use crate::network::frame::Kind;
 use crate::network::keeper::Keeper;
@@ -172,37 +170,26 @@ pub(super) async fn request_reports(
     context: &PeerContext,
     peer: u64,
     session: &Session,
-) -> io::Result<(peer::IncarnationReport, ReportExtension)> {
-    let (kind, report) = (Kind::IncarnationReport, context.amnesia.report_for(peer));
-    let own = ReportExtension {
-        health: Some(context.health.report()),
-        history: Some(context.history_for(peer)),
-        bulletin: context.directory.bulletin.compose(),
-        serving: None,
-    };
-    let bytes = report.encoded_len();
-    let response = session.request_with(
-        kind,
-        bytes,
-        Box::new(move |writer| writer.put_extended(kind, &report, &own)),
-    )?;
-    response.await.map_err(|_| ended())?.extended(kind)
+) -> io::Result<peer::IncarnationReport> {
+    let response = session.request(Kind::IncarnationReport, context.periodic_report_for(peer))?;
+    response
+        .await
+        .map_err(|_| ended())?
+        .expect(Kind::IncarnationReport)
 }
 
 async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Result<()> {
     let (guard, health, statuses) = (&context.amnesia, &context.health, &context.directory.statuses);
     let (expected, began) = (statuses.applied_anywhere(), Instant::now());
-    let (report, extension) = request_reports(context, peer, session).await?;
-    let links = extension.health.iter().flat_map(|health| &health.links);
-    let links = links.copied().take(MEMBERS_MAX).collect();
-    health.responded(peer, extension.health, began.elapsed());
-    let exchange = context.response_of(peer, Some(&report), extension.history, began);
+    let report = request_reports(context, peer, session).await?;
+    health.responded(peer, report.health.clone(), began.elapsed());
+    let exchange = context.response_of(peer, Some(&report), report.history, began);
     let met = guard.check_peer_again(exchange, health.election_timeout / 10);
     met.await.map_err(invalid)?;
-    statuses.record(peer, &report, extension.serving, links, expected);
+    statuses.record(peer, &report, expected);
     context
         .directory
         .bulletin
-        .receive(peer, extension.bulletin, Some(began));
+        .receive(peer, report.bulletin, Some(began));
     Ok(())
 }

@@ -54,8 +54,7 @@ async fn call(
         }
     }
     let session = link.session().filter(|session| !session.is_of_first_release())?;
-    let (report, _) = request_reports(context, peer, &session).await.ok()?;
-    Some(report)
+    request_reports(context, peer, &session).await.ok()
 }
 
 /// Returns the time that `peer` gets to respond: an election timeout of at least 1 s, less the time by which

@@ -110,7 +110,7 @@ impl Node {
         match self.inner.space.decision.borrow().room.pressure {
             Pressure::None => 0,
             Pressure::Short => 1,
-            Pressure::Critical | Pressure::NearlyFull => 2,
+            Pressure::Critical => 2,
             Pressure::Full => 3,
         }
     }

@@ -9,7 +9,6 @@ use super::PeerService;
 use crate::codec::{invalid, log_id_message};
 use crate::error::ChangeError;
 use crate::membership::MemberChange;
-use crate::membership::join::ClusterReplyExtension;
 use crate::membership::rules::Role;
 use crate::membership::wire::{request_of, response_message};
 use crate::network::frame::{FrameReader, FrameWriter, Kind};
@@ -40,19 +39,9 @@ impl PeerService {
     ) -> io::Result<()> {
         let frame = reader.require_within(self.context.reply_timeout).await?;
         if frame.kind == Kind::Cluster {
-            let reply = self.describe().await;
-            let applied_term = self.changes.local.store.applied().map(|at| at.term);
-            let joining = Role::JoiningVoter.members(self.changes.membership.borrow().membership());
-            writer.put_extended(
-                Kind::ClusterReply,
-                &reply,
-                &ClusterReplyExtension {
-                    applied_term,
-                    resumed_with: self.changes.config.resumed_with.clone(),
-                    joining_voters: joining.into_iter().collect(),
-                },
-            );
+            writer.put(Kind::ClusterReply, &self.describe().await);
         } else if frame.kind == Kind::Adoption {
+            let log_ends = self.changes.config.adopted_log_ends.iter();
             let reply = peer::AdoptionReply {
                 cluster_id: self.context.cluster_id,
                 member_id: self.context.id,
@@ -61,17 +50,13 @@ impl PeerService {
                     .config
                     .adopted
                     .map(|end| log_id_message(&log_id(end))),
-                ..peer::AdoptionReply::default()
-            };
-            let log_ends = self.changes.config.adopted_log_ends.iter();
-            let comparison = crate::import::exchange::Comparison {
                 log_ends: log_ends
                     .map(|(id, end)| (*id, log_id_message(&log_id(*end))))
                     .collect(),
                 state: self.changes.config.adopted_state,
-                ..Default::default()
+                ..peer::AdoptionReply::default()
             };
-            writer.put_extended(Kind::AdoptionReply, &reply, &comparison);
+            writer.put(Kind::AdoptionReply, &reply);
         } else {
             let message: peer::ChangeRequest = frame.expect(Kind::Change)?;
             let is_ours = message.cluster_id == self.context.cluster_id;
@@ -122,12 +107,17 @@ impl PeerService {
                 has_run: self.context.amnesia.has_run(id),
             }
         });
+        let applied = local.store.applied();
+        let joining = Role::JoiningVoter.members(self.changes.membership.borrow().membership());
         peer::ClusterReply {
             cluster_id: self.context.cluster_id,
             is_current,
-            applied: local.store.applied().map_or(0, |at| at.index),
+            applied: applied.map_or(0, |at| at.index),
             feature_level: local.store.feature_level().number(),
             members: members.collect(),
+            applied_term: applied.map(|at| at.term),
+            resumed_with: self.changes.config.resumed_with.clone(),
+            joining_voters: joining.into_iter().collect(),
         }
     }
 }

@@ -23,25 +23,23 @@ use std::sync::atomic::AtomicU64;
 use kelson_proto::peer;
 use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
-use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::mutant;
 use kelson_storage::store::StoreReader;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::amnesia::{Exchange, HistoryReport};
+use crate::amnesia::Exchange;
 use crate::codec::invalid;
 use crate::election::evidence::LeaderEvidence;
 use crate::election::vote_lease::VoteLease;
 use crate::forward::Forwarder;
-use crate::health::ReportExtension;
 use crate::leader::batcher::Batcher;
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
 use crate::membership::origin::ChangeOrigin;
 use crate::metrics::PeerMetrics;
-use crate::network::connection::{CLUSTER_ID_MISMATCH, HelloExtras, PeerContext, put_hello};
+use crate::network::connection::{CLUSTER_ID_MISMATCH, PeerContext, own_hello};
 use crate::network::directory::feature_level_max;
 use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use crate::network::http::first_frame;
@@ -113,43 +111,27 @@ impl PeerService {
             .map_err(|_| {
                 io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the peer's hello")
             })??;
-        let extras = HelloExtras::of(&hello.body);
-        let ticks = extras
-            .has_keepalives
-            .then(|| self.context.acknowledgement_ticks());
-        let (hello, extension) = hello.hello()?;
-        let mut own = peer::HelloExtension {
-            feature_level_max: FeatureLevel::MAX.number(),
-            ..peer::HelloExtension::default()
+        let hello: peer::Hello = hello.expect(Kind::Hello)?;
+        let ticks = hello.has_keepalives.then(|| self.context.acknowledgement_ticks());
+        let mut answer = peer::Hello {
+            cluster_id: self.context.cluster_id,
+            from: self.context.id,
+            to: hello.from,
+            ..own_hello(hello.purpose)
         };
         // A peer that has guessed this address wrongly must leave no trace here. In particular, Bitnami's
         // start script would take the usual warning about the member ID to mean that this member was
         // replaced.
         let is_wrong_guess =
-            extras.is_guess && (hello.cluster_id, hello.to) != (self.context.cluster_id, self.context.id);
+            hello.is_guess && (hello.cluster_id, hello.to) != (self.context.cluster_id, self.context.id);
         let refusal = if is_wrong_guess {
             Some("this address belongs to another member".to_owned())
         } else {
-            (self
-                .admit(&hello, &extension, extras.history, began, &mut own)
-                .await)
-                .err()
+            self.admit(&hello, began, &mut answer).await.err()
         };
-        let answer = peer::Hello {
-            cluster_id: self.context.cluster_id,
-            from: self.context.id,
-            to: hello.from,
-            version: PROTOCOL_VERSION,
-            purpose: hello.purpose,
-            refusal: refusal.clone().unwrap_or_default(),
-        };
-        put_hello(
-            &mut writer,
-            &answer,
-            &own,
-            self.context.history_for(hello.from),
-            false,
-        );
+        answer.refusal = refusal.clone().unwrap_or_default();
+        answer.history = Some(self.context.history_for(hello.from));
+        writer.put(Kind::Hello, &answer);
         writer.flush_within(self.context.reply_timeout).await?;
         if is_wrong_guess {
             return Ok(());
@@ -188,7 +170,7 @@ impl PeerService {
                 Purpose::Forward => self.serve_forward(from, standing(reader, writer)).await,
                 Purpose::Incarnations => {
                     let inbound = standing(reader, writer);
-                    self.serve_incarnations(from, &extension, began, inbound).await
+                    self.serve_incarnations(from, &hello, began, inbound).await
                 }
                 Purpose::Snapshot => self.serve_snapshots(reader, writer, &peer).await,
                 Purpose::Agreement => self.serve_agreement(reader, writer).await,
@@ -204,14 +186,12 @@ impl PeerService {
         }
     }
 
-    /// Checks a peer's hello, and fills in the extension of the response. The error is the refusal.
+    /// Checks a peer's hello, and completes the `answer`. The error is the refusal.
     async fn admit(
         &self,
         hello: &peer::Hello,
-        extension: &peer::HelloExtension,
-        history: Option<HistoryReport>,
         began: Instant,
-        own: &mut peer::HelloExtension,
+        answer: &mut peer::Hello,
     ) -> Result<(), String> {
         let context = &self.context;
         let is_joining = Purpose::of(hello.purpose) == Some(Purpose::Join);
@@ -225,13 +205,10 @@ impl PeerService {
             // yet. Mutant: a removed member is never told.
             if context.directory.is_removed(hello.from) && !mutant!("removal-not-reported") {
                 kelson_storage::cover!("removed_member_refused");
-                own.removed = true;
+                answer.removed = true;
                 return Err(Fault::Removed.to_string());
             }
-            context
-                .directory
-                .hear(extension)
-                .map_err(|error| error.to_string())?;
+            context.directory.hear(hello).map_err(|error| error.to_string())?;
             if hello.to != context.id {
                 // etcd's line, by which Bitnami's start script tells that this member has been replaced.
                 tracing::warn!(
@@ -250,16 +227,15 @@ impl PeerService {
         if is_joining {
             return Ok(());
         }
-        let report = extension.incarnations.as_ref();
+        let report = hello.incarnations.as_ref();
         let checked = self
-            .check_incarnations(hello, context.request_of(hello.from, report, history, began))
+            .check_incarnations(
+                hello,
+                context.request_of(hello.from, report, hello.history, began),
+            )
             .await;
-        own.incarnations = report.map(|_| context.amnesia.report_for(hello.from));
-        checked.inspect(|()| {
-            context
-                .directory
-                .connected(hello.from, feature_level_max(extension))
-        })
+        answer.incarnations = report.map(|_| context.amnesia.report_for(hello.from));
+        checked.inspect(|()| context.directory.connected(hello.from, feature_level_max(hello)))
     }
 
     /// Runs `serving` until it ends or `peer` is removed. The peer learns of its removal when it reconnects.
@@ -305,7 +281,7 @@ impl PeerService {
     async fn serve_incarnations(
         &self,
         peer: u64,
-        hello: &peer::HelloExtension,
+        hello: &peer::Hello,
         began: Instant,
         mut inbound: Inbound,
     ) -> io::Result<()> {
@@ -317,28 +293,22 @@ impl PeerService {
             let Some(frame) = inbound.next().await? else {
                 return Ok(());
             };
-            let (report, extension): (_, ReportExtension) = frame.extended(Kind::IncarnationReport)?;
+            let report: peer::IncarnationReport = frame.expect(Kind::IncarnationReport)?;
             let exchange = self
                 .context
-                .request_of(peer, Some(&report), extension.history, began);
+                .request_of(peer, Some(&report), report.history, began);
             let met = guard
                 .check_peer_again(exchange, health.election_timeout / 10)
                 .await;
-            health.requested(peer, extension.health);
-            let bulletin = &self.context.directory.bulletin;
+            health.requested(peer, report.health);
+            let directory = &self.context.directory;
             if met.is_ok() {
-                bulletin.receive(peer, extension.bulletin, None);
+                directory.bulletin.receive(peer, report.bulletin, None);
             }
-            let report = self.context.directory.statuses.describe(guard.report_for(peer));
-            let own = ReportExtension {
-                health: Some(health.report()),
-                bulletin: bulletin.compose(),
-                serving: Some(self.context.directory.statuses.serving()),
-                history: Some(self.context.history_for(peer)),
-            };
-            inbound
-                .writer
-                .put_extended(Kind::IncarnationReport, &report, &own);
+            let own = directory
+                .statuses
+                .describe(self.context.periodic_report_for(peer));
+            inbound.writer.put(Kind::IncarnationReport, &own);
             inbound.writer.flush_within(self.context.reply_timeout).await?;
             met.map_err(invalid)?;
         }

@@ -24,8 +24,7 @@ use crate::metrics::InFlight;
 use crate::network::frame::{Frame, FrameWriter, Kind};
 use crate::network::inbound::Inbound;
 use crate::network::session::FRAMES_QUEUED_MAX;
-use crate::replication::waiting_peers::WatchersExtension;
-use crate::replication::{ConflictExtension, FollowerLog, TransferRequest};
+use crate::replication::follower_log;
 use crate::type_config::{TypeConfig, Vote, voters_of};
 
 /// Maximum number of requests per connection without a response. It exceeds what a peer keeps in flight.
@@ -147,7 +146,7 @@ impl PeerService {
     /// Hands a transfer to [`Self::relay_transfers`] if this member is its target. The other voters need not
     /// do anything: the target's vote request names the transfer, so they grant it although they have just
     /// heard from the leader.
-    fn take_transfer(&self, message: &TransferRequest) -> io::Result<()> {
+    fn take_transfer(&self, message: &peer::TransferRequest) -> io::Result<()> {
         let from = vote_of(message.from.as_ref())?;
         if message.to == self.context.id {
             let reason = message
@@ -207,20 +206,24 @@ impl PeerService {
         match reply {
             Reply::Append(ref result @ Err(AppendError::Conflict { ref hint, .. }), _) => {
                 let committed = self.vote_lease.vote_state.committed();
-                let log = hint.as_ref().map(|hint| FollowerLog::of(hint, committed));
-                writer.put_extended(
+                let log = hint.as_ref().map(|hint| follower_log(hint, committed));
+                writer.put(
                     Kind::AppendReply,
-                    &append_reply(result),
-                    &ConflictExtension { log },
+                    &peer::AppendReply {
+                        log,
+                        ..append_reply(result)
+                    },
                 );
             }
             Reply::Append(result, _) => {
                 fail_point!("raftBeforeFollowerSend");
                 let has_watchers = self.context.health.has_watchers.load(Ordering::Relaxed);
-                writer.put_extended(
+                writer.put(
                     Kind::AppendReply,
-                    &append_reply(&result),
-                    &WatchersExtension { has_watchers },
+                    &peer::AppendReply {
+                        has_watchers,
+                        ..append_reply(&result)
+                    },
                 );
             }
             Reply::Vote(reply) => writer.put(Kind::VoteReply, &vote_reply(&reply)),
@@ -248,6 +251,7 @@ pub(super) fn append_reply(result: &AppendResult<TypeConfig>) -> peer::AppendRep
     };
     peer::AppendReply {
         outcome: Some(outcome),
+        ..peer::AppendReply::default()
     }
 }
 

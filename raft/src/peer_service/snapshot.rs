@@ -35,9 +35,9 @@ impl PeerService {
         while let Some(frame) = reader.next().await? {
             let _arriving = InFlight::new(&peer.snapshots_arriving);
             let began = Instant::now();
-            let (begin, size): (_, peer::SnapshotBeginExtension) = frame.extended(Kind::SnapshotBegin)?;
+            let begin: peer::SnapshotBegin = frame.expect(Kind::SnapshotBegin)?;
             let reply = match self
-                .receive_with_progress(&begin, size.bytes, &mut reader, &mut writer)
+                .receive_with_progress(&begin, begin.bytes, &mut reader, &mut writer)
                 .await
             {
                 Ok(vote) => {

@@ -26,12 +26,12 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
 
-use super::hint::ConflictExtension;
+use super::hint::conflict_hint;
 use super::reported_vote::Exchange;
 use super::waiting_peers::{COMMIT_NOTIFY_DELAY, WaitingPeer};
 use super::{PeerClient, RpcResult, rpc_error};
 use crate::codec::{invalid, log_id_message, log_id_of, payload_bytes, vote_message};
-use crate::network::frame::{Frame, Kind};
+use crate::network::frame::Kind;
 use crate::network::session::{Response, Session, ended};
 use crate::type_config::{LogId, TypeConfig, Vote};
 use crate::vote_state::VoteState;
@@ -121,8 +121,8 @@ impl PeerClient {
             match self.response().await {
                 // A conflict among these old responses does not prove that the peer lost entries, because a
                 // snapshot may have been installed since. So only successes are recorded.
-                Ok(frame) => {
-                    if let Ok(Some(matching)) = append_result(frame, Exchange::of(&first.vote, self.target))?
+                Ok(reply) => {
+                    if let Ok(Some(matching)) = append_result(&reply, Exchange::of(&first.vote, self.target))?
                     {
                         self.network
                             .acknowledged
@@ -152,14 +152,14 @@ impl PeerClient {
     }
 
     /// Returns the response to the oldest append in flight. After a timeout that append stays in flight.
-    async fn response(&mut self) -> io::Result<Frame> {
+    async fn response(&mut self) -> io::Result<peer::AppendReply> {
         next_response(&mut self.in_flight, Instant::now() + STREAM_STALL_MAX).await
     }
 
-    /// Decodes the `response` to an append of the leader of `vote`, and records the peer's acknowledgement.
+    /// Records the peer's acknowledgement in its `reply` to an append of the leader of `vote`.
     /// Returns an error if the peer has lost acknowledged entries.
-    fn record(&self, vote: &Vote, response: Frame) -> io::Result<AppendResult<TypeConfig>> {
-        let result = append_result(response, Exchange::of(vote, self.target))?;
+    fn record(&self, vote: &Vote, reply: &peer::AppendReply) -> io::Result<AppendResult<TypeConfig>> {
+        let result = append_result(reply, Exchange::of(vote, self.target))?;
         let acknowledged = &self.network.acknowledged;
         match &result {
             Ok(Some(matching)) => acknowledged.accepted(self.target, vote, *matching),
@@ -172,13 +172,16 @@ impl PeerClient {
 
 /// Waits until `deadline` for the oldest of `in_flight`, and removes it once it has an outcome. It is cancel
 /// safe.
-async fn next_response(in_flight: &mut VecDeque<Response>, deadline: Instant) -> io::Result<Frame> {
+async fn next_response(
+    in_flight: &mut VecDeque<Response>,
+    deadline: Instant,
+) -> io::Result<peer::AppendReply> {
     let oldest = in_flight.front_mut().ok_or_else(ended)?;
     let response = timeout_at(deadline, oldest).await.map_err(|_| stalled())?;
     // An append leaves the queue only after the wait. A timeout or a cancellation would otherwise lose its
     // response.
     in_flight.pop_front();
-    response.map_err(|_| ended())
+    response.map_err(|_| ended())?.expect(Kind::AppendReply)
 }
 
 fn stalled() -> io::Error {
@@ -224,13 +227,15 @@ fn append_message(vote_state: &VoteState, request: &AppendEntriesRequest<TypeCon
 }
 
 /// Converts an append response from the wire to openraft's result.
-pub(crate) fn append_result(response: Frame, exchange: Exchange) -> io::Result<AppendResult<TypeConfig>> {
+pub(crate) fn append_result(
+    reply: &peer::AppendReply,
+    exchange: Exchange,
+) -> io::Result<AppendResult<TypeConfig>> {
     use peer::append_reply::Outcome;
-    let (reply, extension): (peer::AppendReply, ConflictExtension) = response.extended(Kind::AppendReply)?;
     match reply.outcome {
         Some(Outcome::Accepted(accepted)) => Ok(Ok(accepted.matching.as_ref().map(log_id_of))),
         Some(Outcome::Conflict(id)) => {
-            let hint = extension.log.map(|log| log.hint());
+            let hint = reply.log.as_ref().map(conflict_hint);
             if hint.is_some() {
                 kelson_storage::cover!("follower_position_hinted");
             }
@@ -277,11 +282,11 @@ where
             let may_send = self.session.has_capacity();
             let mut message = tokio::select! {
                 biased;
-                frame = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
+                reply = next_response(&mut self.client.in_flight, self.reply_deadline), if waiting => {
                     self.reply_deadline = Instant::now() + STREAM_STALL_MAX;
-                    let frame = frame?;
-                    self.waiting_peer.responded(&frame.body);
-                    let result = self.client.record(&self.vote, frame)?;
+                    let reply = reply?;
+                    self.waiting_peer.responded(reply.has_watchers);
+                    let result = self.client.record(&self.vote, &reply)?;
                     if let Ok(matching) = result {
                         self.client.check_not_blocking_purge(matching)?;
                     }

@@ -217,7 +217,8 @@ impl Heartbeats {
     /// Acts on the response to a heartbeat, and returns whether the peer follows this leader.
     fn is_accepted(&self, vote: &Vote, sent: Sent, response: Frame) -> bool {
         let Network { reads, tenure, .. } = &self.network;
-        match append_result(response, Exchange::of(vote, sent.peer)) {
+        let reply = response.expect(Kind::AppendReply);
+        match reply.and_then(|reply| append_result(&reply, Exchange::of(vote, sent.peer))) {
             Ok(Ok(_)) => {
                 // Mutant: a delayed response is credited to the reads that arrived meanwhile.
                 let round = if mutant!("late-response-confirms") {

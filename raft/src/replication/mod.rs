@@ -38,9 +38,8 @@ use openraft::raft::{
 use parking_lot::Mutex;
 
 use self::acked::Acknowledged;
-pub(crate) use self::hint::{ConflictExtension, FollowerLog};
+pub(crate) use self::hint::follower_log;
 use self::receivers::SnapshotReceivers;
-pub(crate) use self::vote::TransferRequest;
 use self::waiting_peers::WaitingPeers;
 use crate::election::precedence::Precedence;
 use crate::election::tenure::Tenure;

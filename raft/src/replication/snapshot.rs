@@ -84,12 +84,9 @@ impl PeerClient {
         let transfer = self.network.snapshot_receivers.begin(self.target, named);
         let image = self.network.snapshots.open().await?;
         let hold = self.network.holds.register("snapshot for a peer");
-        let size = peer::SnapshotBeginExtension {
-            bytes: image.estimated_bytes(),
-        };
         connection
             .writer
-            .put_extended(Kind::SnapshotBegin, &begin_message(vote, &image)?, &size);
+            .put(Kind::SnapshotBegin, &begin_message(vote, &image)?);
         connection.writer.flush_within(bound).await?;
         let mut was_given_up = false;
         let writing = async {
@@ -173,6 +170,7 @@ fn begin_message(vote: &Vote, image: &ImageWriter) -> io::Result<peer::SnapshotB
         last: meta.applied.map(id),
         membership_at: at.map(id),
         membership,
+        bytes: image.estimated_bytes(),
     })
 }
 

@@ -14,20 +14,6 @@ use crate::network::frame::{Frame, Kind};
 use crate::network::session::ended;
 use crate::type_config::TypeConfig;
 
-/// The `TransferRequest` of the peer protocol, with a field that release 0.2.0 ignores.
-#[derive(prost::Message)]
-pub(crate) struct TransferRequest {
-    #[prost(message, optional, tag = "1")]
-    pub(crate) from: Option<peer::Vote>,
-    #[prost(uint64, tag = "2")]
-    pub(crate) to: u64,
-    #[prost(message, optional, tag = "3")]
-    pub(crate) last: Option<peer::LogId>,
-    /// The discriminant of the transfer's `ElectionReason`.
-    #[prost(uint32, optional, tag = "16")]
-    pub(crate) reason: Option<u32>,
-}
-
 impl PeerClient {
     /// Sends a pre-vote request. If this member yields to a rival, a grant counts only if the voter repeats
     /// it after the rival's time.
@@ -77,7 +63,7 @@ impl PeerClient {
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> io::Result<()> {
-        let message = TransferRequest {
+        let message = peer::TransferRequest {
             from: Some(vote_message(request.from_leader())),
             to: *request.to_node_id(),
             last: request.last_log_id().map(log_id_message),

@@ -16,7 +16,6 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -28,14 +27,6 @@ use crate::type_config::{Entry, LogId, TypeConfig};
 /// At 500 puts of 2 KiB per second, this delay and a cheaper wait for openraft's metrics together save 17% of
 /// the main threads' CPU time.
 pub(super) const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(3);
-
-/// An optional field of an `AppendReply`, encoded behind it in the same frame. Releases before 0.6.0 neither
-/// send nor read it.
-#[derive(prost::Message)]
-pub(crate) struct WatchersExtension {
-    #[prost(bool, tag = "17")]
-    pub(crate) has_watchers: bool,
-}
 
 /// The newest read index that each peer was given. Its linearizable reads wait until it knows that commit.
 #[derive(Default)]
@@ -119,9 +110,9 @@ impl WaitingPeer {
         self.sent_commit = self.sent_commit.max(index);
     }
 
-    /// Records what the peer's `response` to an append says about its watchers.
-    pub(super) fn responded(&mut self, response: &[u8]) {
-        self.has_watchers = WatchersExtension::decode(response).is_ok_and(|extension| extension.has_watchers);
+    /// Records what the peer's response to an append says about its watchers.
+    pub(super) fn responded(&mut self, has_watchers: bool) {
+        self.has_watchers = has_watchers;
     }
 
     /// Whether the load and the peer's watchers allow any notification to wait.
@@ -208,7 +199,7 @@ mod tests {
         assert!(peer.can_wait());
 
         for has_watchers in [true, false] {
-            peer.responded(&WatchersExtension { has_watchers }.encode_to_vec());
+            peer.responded(has_watchers);
             assert_eq!(peer.can_wait(), !has_watchers);
         }
 

@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+pub(crate) use kelson_proto::peer::Pressure;
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::mutant;
 
@@ -78,23 +79,6 @@ const INTAKE_DIVISOR: u64 = 4;
 /// Divisor of the reserve that a follower may always have pending, so that small writes do not each wait for
 /// a checkpoint.
 const SMALL_WRITES_DIVISOR: u64 = 128;
-
-/// How close the database itself is to filling its volume. Peers exchange the numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
-#[repr(i32)]
-pub(crate) enum Pressure {
-    /// There is enough space, or the member does not report any.
-    None = 0,
-    /// The database takes 80% of the space that it can get.
-    Short = 1,
-    /// Less than twice the reserve is left.
-    Critical = 2,
-    /// Only in reports of release 0.6.0, whose members then refuse large puts. It counts as
-    /// [`Pressure::Critical`].
-    NearlyFull = 3,
-    /// Puts no longer fit.
-    Full = 4,
-}
 
 /// What a member reports to its peers about its space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

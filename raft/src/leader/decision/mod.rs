@@ -46,7 +46,9 @@ use kelson_storage::mutant;
 use crate::config::LeaderPriority;
 use crate::election::tenure::Contact;
 use crate::health::ElectionReason::{self, DiskSlow, DiskStalled, PartialPartition, Priority};
-use crate::health::{DiskPart, EXCHANGE_EVERY, Report, SLOW_FSYNC, Stall, link_timeout};
+use crate::health::{
+    DiskPart, EXCHANGE_EVERY, Report, SLOW_FSYNC, Stall, link_timeout, reported_priority, reported_stall,
+};
 
 /// Factor by which a successor's disk must be faster. It keeps the leader in place when all disks are slow.
 const FASTER_FACTOR: u32 = 4;
@@ -179,7 +181,7 @@ impl Facts {
         let ranked = self.voters.iter().filter_map(|voter| {
             let (reason, report) = (self.advantage_of(voter)?, voter.report.as_ref()?);
             let priority = match reason {
-                Priority => report.priority(),
+                Priority => reported_priority(report),
                 // Compare with an empty report rather than the leader's. The leader's disk may be the very
                 // reason for the transfer, so it is no standard for a successor's.
                 _ => priority_if_fit(&Report::default(), report),
@@ -202,7 +204,7 @@ impl Facts {
         let can_lead = voter.contact != Contact::Silent && peer.is_in_quorum && !peer.is_in_doubt;
         if !can_lead || !(voter.has_caught_up || own.wal_stall.is_some()) {
             None
-        } else if let Some(stall) = own.stall() {
+        } else if let Some(stall) = reported_stall(own) {
             // Mutant: a leader whose disk hangs keeps leading.
             (outpaces(peer, stall) && !mutant!("hung-disk-leads")).then_some(DiskStalled)
         } else if self.reach(peer) != self.reach(own) || peer.reach == 0 {
@@ -243,7 +245,7 @@ impl Facts {
         // An election takes several fsyncs in a row. On slower disks it would stop writes for seconds, or
         // time out.
         let fsync = Duration::from_micros(peer.wal_delay.max(peer.fsync.unwrap_or(0)));
-        peer.priority() > self.own.priority()
+        reported_priority(peer) > reported_priority(&self.own)
             // Witnesses count here. A leader without a link to the witness would let the witness fall behind,
             // which prolongs the next failover.
             && peer.reach >= self.own.reach
@@ -331,9 +333,9 @@ fn has_fit_disk(own: &Report, peer: &Report) -> bool {
 /// default. A priority below the default, such as a witness's, stays as it is.
 pub(super) fn priority_if_fit(own: &Report, peer: &Report) -> LeaderPriority {
     if has_fit_disk(own, peer) {
-        peer.priority()
+        reported_priority(peer)
     } else {
-        peer.priority().min(LeaderPriority::default())
+        reported_priority(peer).min(LeaderPriority::default())
     }
 }
 

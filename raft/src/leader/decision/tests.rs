@@ -59,7 +59,7 @@ fn voter(id: u64, words: &str) -> Voter {
             "priority" => report.leader_priority = number as i32,
             "witness" => report.leader_priority = LeaderPriority::WITNESS.number(),
             "0.5.0" => report.client_reach = None,
-            "0.2.0" => report = Report::assumed(),
+            "0.2.0" => report = crate::health::assumed_report(),
             _ => panic!("{word}"),
         }
     }

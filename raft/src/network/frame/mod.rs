@@ -12,7 +12,6 @@ mod writer;
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
-use kelson_proto::peer;
 use prost::Message;
 
 pub(crate) use self::reader::{FrameReader, ReceivedBytes};
@@ -173,24 +172,6 @@ impl Frame {
             return Err(invalid(format!("expected a {kind:?} frame, got {:?}", self.kind)));
         }
         self.message()
-    }
-
-    /// Decodes the message of a frame that must be of `kind`, and the extension behind it. The extension is
-    /// empty if the sender's release has none.
-    pub(crate) fn extended<M: Message + Default, E: Message + Default>(
-        self,
-        kind: Kind,
-    ) -> io::Result<(M, E)> {
-        let same = Self {
-            kind: self.kind,
-            body: self.body.clone(),
-        };
-        Ok((self.expect(kind)?, same.message()?))
-    }
-
-    /// Decodes a hello and its extension.
-    pub(crate) fn hello(self) -> io::Result<(peer::Hello, peer::HelloExtension)> {
-        self.extended(Kind::Hello)
     }
 }
 

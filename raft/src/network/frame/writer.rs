@@ -70,15 +70,6 @@ impl FrameWriter {
         });
     }
 
-    /// Buffers a frame with a message and its extension. Concatenated protobuf messages decode as one, in
-    /// which each reader finds the fields that it knows.
-    pub(crate) fn put_extended(&mut self, kind: Kind, message: &impl Message, extension: &impl Message) {
-        self.frame(kind, message.encoded_len() + extension.encoded_len(), |buffer| {
-            message.encode(buffer).expect("BytesMut grows as needed");
-            extension.encode(buffer).expect("BytesMut grows as needed");
-        });
-    }
-
     /// Buffers a frame whose body is `bytes`.
     pub(crate) fn put_bytes(&mut self, kind: Kind, bytes: &[u8]) {
         self.frame(kind, bytes.len(), |buffer| buffer.put_slice(bytes));

@@ -9,8 +9,7 @@ use kelson_storage::revision::LogPosition;
 
 use super::force::Survivor;
 use crate::config::NodeConfig;
-use crate::membership::join::{Description, Standby, describe};
-use crate::network::frame::Kind;
+use crate::membership::join::{Standby, describe};
 use crate::network::transport::{Listener, Transport};
 
 /// A member of this cluster that has responded.
@@ -19,8 +18,6 @@ struct Response {
     /// `None` for a URL that only `--initial-cluster` lists.
     id: Option<u64>,
     cluster: ClusterReply,
-    /// The term of its newest applied entry; release 0.2.0 reports none.
-    term: Option<u64>,
 }
 
 /// Returns why forcing is needless or loses acknowledged writes, if the other members' responses show that.
@@ -39,11 +36,7 @@ pub(super) async fn objection_to(
     // A dial, a TLS handshake and the peer's read barrier.
     let timeout = 4 * config.election_timeout + Duration::from_secs(1);
     let ask = async |(url, id): (String, Option<u64>)| {
-        let Description {
-            cluster,
-            applied_term: term,
-            ..
-        } = tokio::time::timeout(timeout, describe(transport, &url))
+        let cluster = tokio::time::timeout(timeout, describe(transport, &url))
             .await
             .ok()?
             .ok()?;
@@ -52,25 +45,23 @@ pub(super) async fn objection_to(
             url,
             id,
             cluster,
-            term,
         })
     };
     let standby = Standby {
         cluster_id: config.cluster_id,
         member_id: config.id,
-        kinds: (Kind::Cluster, Kind::ClusterReply),
-        reply: &ClusterReply {
-            cluster_id: config.cluster_id,
-            applied: survivor.last.index,
-            ..ClusterReply::default()
-        },
         timeout,
+    };
+    let own = ClusterReply {
+        cluster_id: config.cluster_id,
+        applied: survivor.last.index,
+        ..ClusterReply::default()
     };
     let responding = async {
         join_all(
             listeners
                 .iter_mut()
-                .map(|listener| standby.respond(listener.as_mut())),
+                .map(|listener| standby.describe(listener.as_mut(), &own)),
         )
         .await;
         std::future::pending().await
@@ -115,7 +106,7 @@ fn objection(survivor: &Survivor, id: u64, responses: &[Response]) -> Option<Str
         ));
     }
     let applied = |response: &Response| LogPosition {
-        term: response.term.unwrap_or(survivor.last.term),
+        term: response.cluster.applied_term.unwrap_or(survivor.last.term),
         index: response.cluster.applied,
     };
     let ahead = members().find(|response| applied(response) > survivor.last)?;
@@ -145,7 +136,6 @@ mod tests {
         Response {
             url: "peer".to_owned(),
             id,
-            term: None,
             cluster: ClusterReply {
                 applied,
                 is_current,
@@ -158,6 +148,8 @@ mod tests {
     #[test]
     fn only_a_lost_quorum_and_the_newest_running_member_may_be_forced() {
         let idle = |id| response(Some(id), 10, false, false);
+        let mut of_later_term = response(Some(2), 8, false, false);
+        of_later_term.cluster.applied_term = Some(2);
         for (voters, responses, expected) in [
             (3, vec![], None),
             (3, vec![idle(9)], None),
@@ -168,14 +160,7 @@ mod tests {
             (3, vec![idle(2)], Some("2 of 3 voters")),
             (3, vec![response(None, 5, true, false)], Some("with a quorum")),
             (5, vec![response(Some(2), 5, false, true)], Some("too")),
-            (
-                5,
-                vec![Response {
-                    term: Some(2),
-                    ..response(Some(2), 8, false, false)
-                }],
-                Some("lacks"),
-            ),
+            (5, vec![of_later_term], Some("lacks")),
             (5, vec![response(Some(9), 11, false, false)], Some("lacks")),
         ] {
             let found = objection(&survivor(voters), 1, &responses);

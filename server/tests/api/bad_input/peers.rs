@@ -39,12 +39,6 @@ fn frame(kind: u8, message: &impl Message) -> Vec<u8> {
     framed(&[&[kind][..], &message.encode_to_vec()].concat())
 }
 
-/// A hello with an empty field 33, as from a member that has no history id yet. One without that field is
-/// refused.
-fn hello_frame(hello: &peer::Hello) -> Vec<u8> {
-    framed(&[&[HELLO][..], &hello.encode_to_vec(), &[0x8a, 0x02, 0]].concat())
-}
-
 fn framed(content: &[u8]) -> Vec<u8> {
     let length = u32::try_from(content.len()).expect("frames are short");
     let crc = crc32fast::hash(content);
@@ -86,7 +80,7 @@ impl Inside {
         }
     }
 
-    /// The hello of a member that nobody has heard of.
+    /// The hello of a member that nobody has heard of, and that has no history id yet.
     fn hello(&self, purpose: u32) -> peer::Hello {
         peer::Hello {
             cluster_id: self.cluster_id,
@@ -94,7 +88,8 @@ impl Inside {
             to: self.target,
             version: 3,
             purpose,
-            refusal: String::new(),
+            history: Some(peer::HistoryReport::default()),
+            ..peer::Hello::default()
         }
     }
 
@@ -142,8 +137,7 @@ impl Inside {
             &peer::SnapshotBegin {
                 vote: self.leaders_vote(),
                 last: self.at(index),
-                membership_at: None,
-                membership: vec![].into(),
+                ..peer::SnapshotBegin::default()
             },
         );
         [begin, frames.concat()].concat()
@@ -164,7 +158,7 @@ async fn throw(endpoint: &str, bytes: &[u8]) -> Vec<u8> {
 /// Beginnings of connections that go no further, with what the answer says, if there is one.
 fn strangers(inside: &Inside) -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let hello = || inside.hello(FOR_APPENDS);
-    let says = |hello: peer::Hello| hello_frame(&hello);
+    let says = |hello: peer::Hello| frame(HELLO, &hello);
     let mut flipped = says(hello());
     flipped[6] ^= 1;
     vec![
@@ -347,7 +341,7 @@ async fn strangers_and_broken_members_reach_neither_state_nor_core() {
             let inside = inside().await;
             let (name, purpose, frames) = broken_members(&inside).swap_remove(case);
             println!("{door:?} {name}");
-            let hello = hello_frame(&inside.hello(purpose));
+            let hello = frame(HELLO, &inside.hello(purpose));
             throw(endpoint, &[hello, frames].concat()).await;
             assert_unmoved(name).await;
         }
@@ -380,7 +374,7 @@ async fn a_follower_waits_long_for_the_data_of_its_newest_snapshot_only() {
     };
     let begin_transfer = async || {
         let inside = Inside::of(&cluster, member).await;
-        let hello = hello_frame(&inside.hello(FOR_SNAPSHOTS));
+        let hello = frame(HELLO, &inside.hello(FOR_SNAPSHOTS));
         let begin = inside.snapshot(inside.last + 1_000, &[]);
         let mut stream = TcpStream::connect(endpoint).await.expect("the port is open");
         let written = stream.write_all(&[hello, begin].concat()).await;
@@ -426,7 +420,7 @@ async fn a_quiet_append_is_never_answered_and_a_refusal_closes_nothing() {
             (known, false),
         ];
         let appends = appends.map(|(previous, quiet)| inside.append_heard(previous, vec![], quiet));
-        let hello = hello_frame(&inside.hello(FOR_APPENDS));
+        let hello = frame(HELLO, &inside.hello(FOR_APPENDS));
         let mut stream = TcpStream::connect(endpoint).await.expect("the port is open");
         let written = stream.write_all(&[hello, appends.concat()].concat()).await;
         written.expect("a member reads");

@@ -4,7 +4,7 @@
 use anyhow::bail;
 use futures::future::join_all;
 use kelson_proto::peer::AdoptionReply;
-use kelson_raft::import::exchange::Comparison;
+use kelson_raft::import::exchange::has_considered;
 use kelson_raft::network::transport::Transport;
 use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
@@ -87,12 +87,10 @@ pub(super) async fn survey(
                 format!("etcd {release}, hash not compared")
             }
             Ok((_, Some(Software::Etcd(release)))) => format!("etcd {release}"),
-            Ok((_, Some(Software::Kelson(reply, _)))) if reply.is_waiting => {
+            Ok((_, Some(Software::Kelson(reply)))) if reply.is_waiting => {
                 "Kelson, waiting for the move".to_owned()
             }
-            Ok((_, Some(Software::Kelson(reply, comparison))))
-                if is_left_over(reply, comparison, own_log_end) =>
-            {
+            Ok((_, Some(Software::Kelson(reply)))) if is_left_over(reply, own_log_end) => {
                 survey.problems.push(format!(
                     "member {id:x} runs Kelson on the data of an earlier move; stop it, and replace it in etcd's cluster"
                 ));
@@ -128,12 +126,12 @@ async fn find<'m>(
 /// Whether a running Kelson has adopted other data than the checked member's. `voter` is that member's id and
 /// the end of its log, unless it is a learner. An adoption without log ends can be verified only if it ended
 /// where that log does.
-fn is_left_over(reply: &AdoptionReply, comparison: &Comparison, voter: Option<(u64, LogPosition)>) -> bool {
+fn is_left_over(reply: &AdoptionReply, voter: Option<(u64, LogPosition)>) -> bool {
     let Some(adopted_log_end) = reply.log_end else {
         return true;
     };
     voter.is_some_and(|(id, end)| {
         let is_same_end = (adopted_log_end.term, adopted_log_end.index) == (end.term, end.index);
-        !comparison.has_considered(id, end).unwrap_or(is_same_end)
+        !has_considered(reply, id, end).unwrap_or(is_same_end)
     })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use kelson_proto::peer::AdoptionReply;
-use kelson_raft::import::exchange::{self, Comparison};
+use kelson_raft::import::exchange;
 use kelson_raft::network::transport::Transport;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) enum Software {
     /// etcd of this release.
     Etcd(String),
-    Kelson(AdoptionReply, Comparison),
+    Kelson(AdoptionReply),
 }
 
 /// etcd's HashKV. Two hashes can be compared only if both revisions are equal.
@@ -39,8 +39,8 @@ pub struct Hash {
 /// Returns what listens at `url`, or `None` if it does not respond as either.
 pub(super) async fn identify(transport: &dyn Transport, url: &str) -> Option<Software> {
     let kelson = async {
-        let (reply, comparison) = exchange::compare(transport, url, None).await.ok()?;
-        Some(Software::Kelson(reply, comparison))
+        let reply = exchange::ask(transport, url, None).await.ok()?;
+        Some(Software::Kelson(reply))
     };
     let etcd = async {
         let version = get(transport, url, "/version", "").await.ok()?;

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kelson_proto::peer::{AdoptionReply, LogId};
-use kelson_raft::import::exchange::Comparison;
+use kelson_raft::import::exchange::has_considered;
 use kelson_storage::revision::LogPosition;
 
 use super::convert::{Adopted, Start};
@@ -28,13 +28,6 @@ const EARLIER_MIGRATION: &str = "it runs Kelson on the data of an earlier move; 
 /// Why a member does not follow an adoption that may be of other logs, and the remedies.
 const UNPROVEN_MIGRATION: &str = "it runs Kelson on data that an older release has adopted, possibly in an earlier move; if that \
                              cluster is the current one, replace this member in it, and otherwise replace that member in etcd's";
-
-/// What a member says about its etcd data.
-#[derive(Clone, Debug)]
-pub(super) struct Report {
-    pub reply: AdoptionReply,
-    pub comparison: Comparison,
-}
 
 /// The result of one round of requests.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,48 +54,48 @@ pub(super) enum Decision {
 /// `have_waited` has the members that waited in an earlier round of this process, and so take part in the
 /// same move.
 pub(super) fn decide(
-    own: &Report,
-    peers: &[(u64, Result<Report, String>)],
+    own: &AdoptionReply,
+    peers: &[(u64, Result<AdoptionReply, String>)],
     have_waited: &BTreeSet<u64>,
 ) -> Decision {
-    let is_voter = own.reply.voters.contains(&own.reply.member_id);
+    let is_voter = own.voters.contains(&own.member_id);
     let mut voters: Vec<_> = is_voter.then_some(own).into_iter().collect();
     let mut reasons = Vec::new();
     let mut running = Vec::new();
     for (id, report) in peers {
-        let reason = match report.as_ref().map(|report| (report, &report.reply)) {
+        let reason = match report {
             Err(error) => format!("it is down or still runs etcd ({error})"),
-            Ok((_, reply)) if (reply.cluster_id, reply.member_id) != (own.reply.cluster_id, *id) => {
+            Ok(reply) if (reply.cluster_id, reply.member_id) != (own.cluster_id, *id) => {
                 format!(
                     "member {:x} of cluster {:x} responds at its URL",
                     reply.member_id, reply.cluster_id
                 )
             }
-            Ok((_, reply)) if reply.is_waiting && reply.voters != own.reply.voters => {
+            Ok(reply) if reply.is_waiting && reply.voters != own.voters => {
                 "it lists other voters; run etcd on all members until they agree".to_owned()
             }
-            Ok((report, reply)) => {
+            Ok(reply) => {
                 if reply.is_waiting {
                     &mut voters
                 } else {
                     &mut running
                 }
-                .push(report);
+                .push(reply);
                 continue;
             }
         };
         reasons.push((*id, reason));
     }
     for peer in running {
-        let id = peer.reply.member_id;
+        let id = peer.member_id;
         match follow(own, &voters, peer, have_waited.contains(&id)) {
             Ok(decision) => return decision,
             Err(reason) => reasons.push((id, reason.to_owned())),
         }
     }
     // The most recent log comes first, and the lowest id among equal logs.
-    voters.sort_by_key(|voter| (Reverse(position(voter.reply.log_end)), voter.reply.member_id));
-    match voters.first().and_then(|best| position(best.reply.log_end)) {
+    voters.sort_by_key(|voter| (Reverse(position(voter.log_end)), voter.member_id));
+    match voters.first().and_then(|best| position(best.log_end)) {
         Some(end) if reasons.is_empty() => choose(own, &voters, end),
         _ => Decision::Wait(reasons),
     }
@@ -111,23 +104,22 @@ pub(super) fn decide(
 /// Decides how to follow the adoption of the running `peer`, or returns why not to. `voters` are those that
 /// wait.
 fn follow(
-    own: &Report,
-    voters: &[&Report],
-    peer: &Report,
+    own: &AdoptionReply,
+    voters: &[&AdoptionReply],
+    peer: &AdoptionReply,
     has_waited: bool,
 ) -> Result<Decision, &'static str> {
-    let end = position(peer.reply.log_end).ok_or(
+    let end = position(peer.log_end).ok_or(
         "it runs Kelson on data that is not from this etcd cluster's log; go back to etcd on it, and let it catch up",
     )?;
-    let is_considered =
-        |(id, at): (u64, LogPosition)| peer.comparison.has_considered(id, at).unwrap_or(at <= end);
+    let is_considered = |(id, at): (u64, LogPosition)| has_considered(peer, id, at).unwrap_or(at <= end);
     if !log_ends(voters).into_iter().all(is_considered) {
         return Err(EARLIER_MIGRATION);
     }
-    let recorded = peer.comparison.log_ends.iter();
+    let recorded = peer.log_ends.iter();
     let adopted = Adopted {
         end,
-        state: peer.comparison.state,
+        state: peer.state,
         log_ends: recorded
             .filter_map(|(id, at)| Some((*id, position(Some(*at))?)))
             .collect(),
@@ -136,41 +128,41 @@ fn follow(
         return Ok(Decision::Proceed(Start::Own(adopted)));
     }
     // No adoption needs the log of a learner, because what only a learner has was never committed.
-    let is_learner = !own.reply.voters.contains(&own.reply.member_id);
+    let is_learner = !own.voters.contains(&own.member_id);
     if !adopted.log_ends.is_empty() || has_waited || is_learner {
         return Ok(Decision::Proceed(Start::Empty(adopted)));
     }
     // Only an equal state can show that the adoption is of this member's data.
-    let is_comparable = adopted.state.is_some() && position(own.comparison.at) != Some(end);
+    let is_comparable = adopted.state.is_some() && position(own.at) != Some(end);
     let owner = voters
         .iter()
-        .find(|voter| is_comparable && position(voter.reply.log_end) == Some(end));
-    let owner = owner.ok_or(UNPROVEN_MIGRATION)?.reply.member_id;
+        .find(|voter| is_comparable && position(voter.log_end) == Some(end));
+    let owner = owner.ok_or(UNPROVEN_MIGRATION)?.member_id;
     Ok(Decision::Prepare { end, owner })
 }
 
-fn log_ends(voters: &[&Report]) -> BTreeMap<u64, LogPosition> {
-    let end = |voter: &&Report| Some((voter.reply.member_id, position(voter.reply.log_end)?));
+fn log_ends(voters: &[&AdoptionReply]) -> BTreeMap<u64, LogPosition> {
+    let end = |voter: &&AdoptionReply| Some((voter.member_id, position(voter.log_end)?));
     voters.iter().filter_map(end).collect()
 }
 
 /// Decides once all `voters` wait. The first has the most recent log, which ends at `end`.
-fn choose(own: &Report, voters: &[&Report], end: LogPosition) -> Decision {
-    let wait_for = |voters: &[&Report], why: &str| {
-        let others = voters.iter().map(|voter| voter.reply.member_id);
-        let others = others.filter(|id| *id != own.reply.member_id);
+fn choose(own: &AdoptionReply, voters: &[&AdoptionReply], end: LogPosition) -> Decision {
+    let wait_for = |voters: &[&AdoptionReply], why: &str| {
+        let others = voters.iter().map(|voter| voter.member_id);
+        let others = others.filter(|id| *id != own.member_id);
         Decision::Wait(others.map(|id| (id, why.to_owned())).collect())
     };
     let log_ends = log_ends(voters);
     // A member of 0.2.0 converts as soon as its log is the most recent, so no other rule is safe beside one.
-    let voters = match voters.iter().all(|voter| voter.comparison.is_supported) {
+    let voters = match voters.iter().all(|voter| voter.is_supported) {
         true => voters,
-        false if voters[0].reply.member_id == own.reply.member_id => &voters[..1],
+        false if voters[0].member_id == own.member_id => &voters[..1],
         false => return wait_for(&voters[..1], "it has the most recent log, and converts its data"),
     };
-    let is_prepared = |report: &Report| position(report.comparison.at) == Some(end);
+    let is_prepared = |report: &AdoptionReply| position(report.at) == Some(end);
     if !is_prepared(own) {
-        let owner = voters[0].reply.member_id;
+        let owner = voters[0].member_id;
         return Decision::Prepare { end, owner };
     }
     let busy: Vec<_> = voters
@@ -181,11 +173,11 @@ fn choose(own: &Report, voters: &[&Report], end: LogPosition) -> Decision {
     if !busy.is_empty() {
         return wait_for(&busy, "it converts its data");
     }
-    let votes = |report: &Report| {
-        let content = report.comparison.content;
+    let votes = |report: &AdoptionReply| {
+        let content = report.content;
         voters
             .iter()
-            .filter(|voter| content.is_some() && voter.comparison.content == content)
+            .filter(|voter| content.is_some() && voter.content == content)
             .count()
     };
     let most = voters.iter().map(|voter| votes(voter)).max().unwrap_or(0);
@@ -204,17 +196,15 @@ fn choose(own: &Report, voters: &[&Report], end: LogPosition) -> Decision {
              and replace the damaged member",
         );
     }
-    let states = holders.iter().map(|holder| holder.comparison.state);
+    let states = holders.iter().map(|holder| holder.state);
     let rarity = |state: &Option<u64>| Reverse(states.clone().filter(|other| other == state).count());
     let chosen = states.clone().min_by_key(rarity).flatten();
-    let is_rival = |voter: &&Report| voter.comparison.is_installing && voter.comparison.state != chosen;
-    let is_holder = holders
-        .iter()
-        .any(|holder| holder.reply.member_id == own.reply.member_id);
-    let may_lead = is_holder && own.comparison.state == chosen && !voters.iter().any(is_rival);
+    let is_rival = |voter: &&AdoptionReply| voter.is_installing && voter.state != chosen;
+    let is_holder = holders.iter().any(|holder| holder.member_id == own.member_id);
+    let may_lead = is_holder && own.state == chosen && !voters.iter().any(is_rival);
     let own_state = if may_lead { chosen } else { None };
     match own_state {
-        Some(state) if own.comparison.is_installing => Decision::Proceed(Start::Own(Adopted {
+        Some(state) if own.is_installing => Decision::Proceed(Start::Own(Adopted {
             end,
             state: Some(state),
             log_ends,
@@ -228,11 +218,11 @@ fn choose(own: &Report, voters: &[&Report], end: LogPosition) -> Decision {
 }
 
 /// Returns the rolling hash of the member's converted data, if that is at `end`.
-fn state_at(report: &Report, end: LogPosition) -> Option<u64> {
-    if position(report.comparison.at) != Some(end) {
+fn state_at(report: &AdoptionReply, end: LogPosition) -> Option<u64> {
+    if position(report.at) != Some(end) {
         return None;
     }
-    report.comparison.state
+    report.state
 }
 
 fn position(id: Option<LogId>) -> Option<LogPosition> {
@@ -245,42 +235,41 @@ mod tests {
 
     const END: LogPosition = LogPosition { term: 3, index: 5 };
 
-    fn waiting(member_id: u64, term: u64, index: u64) -> Report {
-        let mut comparison = Comparison::default();
-        comparison.is_supported = true;
-        let reply = AdoptionReply {
+    fn waiting(member_id: u64, term: u64, index: u64) -> AdoptionReply {
+        AdoptionReply {
             cluster_id: 9,
             member_id,
             is_waiting: true,
             log_end: Some(LogId { term, index }),
             voters: vec![1, 2, 3],
-        };
-        Report { reply, comparison }
+            is_supported: true,
+            ..AdoptionReply::default()
+        }
     }
 
     /// A member at [`END`] with the digests `(content, state)`.
-    fn prepared(member_id: u64, digests: Option<(u64, u64)>) -> Report {
+    fn prepared(member_id: u64, digests: Option<(u64, u64)>) -> AdoptionReply {
         let mut report = waiting(member_id, END.term, END.index);
-        report.comparison.at = report.reply.log_end;
-        (report.comparison.content, report.comparison.state) = digests.unzip();
+        report.at = report.log_end;
+        (report.content, report.state) = digests.unzip();
         report
     }
 
-    fn changed(mut report: Report, change: impl FnOnce(&mut Report)) -> Report {
+    fn changed(mut report: AdoptionReply, change: impl FnOnce(&mut AdoptionReply)) -> AdoptionReply {
         change(&mut report);
         report
     }
 
-    fn running(report: Report) -> Report {
-        changed(report, |report| report.reply.is_waiting = false)
+    fn running(report: AdoptionReply) -> AdoptionReply {
+        changed(report, |report| report.is_waiting = false)
     }
 
     /// Member 2, which runs on an adoption of state 70 at [`END`], with these ends of the logs of members 1
     /// to 3.
-    fn adopter(ends: &[(u64, u64)]) -> Report {
+    fn adopter(ends: &[(u64, u64)]) -> AdoptionReply {
         let ends = ends.iter().map(|&(term, index)| LogId { term, index });
         changed(running(prepared(2, Some((7, 70)))), |report| {
-            report.comparison.log_ends = (1..).zip(ends).collect()
+            report.log_ends = (1..).zip(ends).collect()
         })
     }
 
@@ -293,19 +282,19 @@ mod tests {
         }
     }
 
-    fn with(own: &Report, others: &[Report]) -> Decision {
+    fn with(own: &AdoptionReply, others: &[AdoptionReply]) -> Decision {
         after_waiting(own, others, &[])
     }
 
-    fn after_waiting(own: &Report, others: &[Report], have_waited: &[u64]) -> Decision {
+    fn after_waiting(own: &AdoptionReply, others: &[AdoptionReply], have_waited: &[u64]) -> Decision {
         let report = |id| {
             others
                 .iter()
-                .find(|other| other.reply.member_id == id)
+                .find(|other| other.member_id == id)
                 .cloned()
                 .ok_or_else(String::new)
         };
-        let peers = (1..=3).filter(|id| *id != own.reply.member_id);
+        let peers = (1..=3).filter(|id| *id != own.member_id);
         let peers: Vec<_> = peers.map(|id| (id, report(id))).collect();
         decide(own, &peers, &have_waited.iter().copied().collect())
     }
@@ -339,9 +328,9 @@ mod tests {
         let (own, second, third) = (waiting(1, 5, 5), waiting(2, 1, 1), waiting(3, 1, 1));
         assert_eq!(waits_for(with(&own, std::slice::from_ref(&second))), [3]);
         for third in [
-            changed(third.clone(), |third| third.reply.cluster_id = 8),
-            changed(third.clone(), |third| third.reply.voters.push(4)),
-            changed(running(third), |third| third.reply.log_end = None),
+            changed(third.clone(), |third| third.cluster_id = 8),
+            changed(third.clone(), |third| third.voters.push(4)),
+            changed(running(third), |third| third.log_end = None),
         ] {
             assert_eq!(waits_for(with(&own, &[second.clone(), third])), [3]);
         }
@@ -364,7 +353,7 @@ mod tests {
                 .map(|(id, digests)| prepared(id, digests))
                 .collect();
             let claims = all.iter().filter(|own| with(own, &all) == Decision::Claim);
-            let claims: Vec<_> = claims.map(|own| own.reply.member_id).collect();
+            let claims: Vec<_> = claims.map(|own| own.member_id).collect();
             assert_eq!(claims, expected, "{digests:?}");
             assert!(
                 matches!(with(&prepared(4, good), &all), Decision::Wait(_)),
@@ -383,7 +372,7 @@ mod tests {
     fn a_claim_yields_to_another_state_that_is_being_installed() {
         let claiming = |id, state| {
             changed(prepared(id, Some((7, state))), |report| {
-                report.comparison.is_installing = true
+                report.is_installing = true
             })
         };
         let (own, third) = (claiming(1, 70), prepared(3, Some((7, 70))));
@@ -397,7 +386,7 @@ mod tests {
 
     #[test]
     fn beside_an_older_release_the_most_recent_log_wins_alone() {
-        let old = changed(waiting(3, 1, 1), |old| old.comparison.is_supported = false);
+        let old = changed(waiting(3, 1, 1), |old| old.is_supported = false);
         let all = [waiting(1, 2, 2), prepared(2, Some((7, 70))), old];
         assert_eq!(waits_for(with(&all[0], &all)), [2]);
         assert_eq!(with(&all[1], &all), Decision::Claim);
@@ -431,7 +420,7 @@ mod tests {
                 assert!(reasons.contains(&(2, EARLIER_MIGRATION.to_owned())));
             }
         }
-        let current = changed(adopter(&ends), |report| report.reply.member_id = 3);
+        let current = changed(adopter(&ends), |report| report.member_id = 3);
         assert_eq!(
             with(&waiting(1, 3, 5), &[adopter(&[(1, 1); 3]), current]),
             Decision::Proceed(Start::Empty(adopted(&ends)))

@@ -69,7 +69,7 @@ pub async fn responds_at(
     timeout: Duration,
 ) -> Result<(), String> {
     // Each server waits for more of the other's request, so both are sent at once.
-    let kelson = async { Ok(exchange::ask(transport, url).await?.cluster_id == cluster_id) };
+    let kelson = async { Ok(exchange::ask(transport, url, None).await?.cluster_id == cluster_id) };
     let etcd =
         async { io::Result::Ok(etcd_peer::members(transport.connect(url).await?).await?.id == cluster_id) };
     let (kelson, etcd) = (pin!(kelson), pin!(etcd));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use kelson_proto::peer::{AdoptionReply, LogId};
-use kelson_raft::import::exchange::{self, Comparison};
+use kelson_raft::import::exchange;
 use kelson_raft::network::transport::Transport;
 use kelson_storage::error::Fault;
 use kelson_storage::member::MemberRecord;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::convert::{Conversion, Start};
-use super::decide::{Decision, Report, decide};
+use super::decide::{Decision, decide};
 use super::entries::{self, Feeds};
 use super::{OnWait, blocking};
 use crate::config::Config;
@@ -41,8 +41,8 @@ struct Participant<'a> {
     config: &'a Config,
     transport: &'a dyn Transport,
     conversion: &'a Arc<Conversion>,
-    reply: AdoptionReply,
-    comparison: Mutex<Comparison>,
+    /// What this member says about its etcd data.
+    reply: Mutex<AdoptionReply>,
     feeds: Mutex<Feeds>,
     /// Time limit of one request.
     timeout: Duration,
@@ -57,8 +57,6 @@ pub(super) async fn with_peers(
     on_wait: OnWait<'_>,
 ) -> Result<(), Fault> {
     let summary = conversion.source.summary();
-    let mut comparison = Comparison::default();
-    comparison.is_supported = true;
     let reading = Arc::clone(conversion);
     let feeds = Feeds::new(conversion.source.members.list().len(), move |index, visit| {
         let source = &reading.source;
@@ -68,14 +66,15 @@ pub(super) async fn with_peers(
         config,
         transport,
         conversion,
-        reply: AdoptionReply {
+        reply: Mutex::new(AdoptionReply {
             cluster_id: summary.cluster_id,
             member_id: summary.member_id,
             is_waiting: true,
             log_end: Some(log_id(summary.end)),
             voters: conversion.source.members.voters(),
-        },
-        comparison: Mutex::new(comparison),
+            is_supported: true,
+            ..AdoptionReply::default()
+        }),
         feeds: Mutex::new(feeds),
         // A connection, a TLS handshake, a hello and a request take up to six round trips.
         timeout: Duration::from_secs(1) + 4 * config.cluster.election_timeout,
@@ -86,7 +85,13 @@ pub(super) async fn with_peers(
         let listener = transport.listen(&address).await;
         let listener = listener.map_err(|error| Fault::io("listen tcp", Path::new(&address), error))?;
         let respond = |after| own.respond(after);
-        responders.push(exchange::respond(listener, &own.reply, own.timeout, respond));
+        responders.push(exchange::respond(
+            listener,
+            summary.cluster_id,
+            summary.member_id,
+            own.timeout,
+            respond,
+        ));
     }
     let responding = async {
         join_all(responders).await;
@@ -110,25 +115,26 @@ fn log_id(LogPosition { term, index }: LogPosition) -> LogId {
 }
 
 impl Participant<'_> {
-    async fn respond(&self, entries_after: Option<u64>) -> Comparison {
-        let mut comparison = self.comparison.lock().clone();
+    async fn respond(&self, entries_after: Option<u64>) -> AdoptionReply {
+        let mut reply = self.reply.lock().clone();
         if let Some(index) = entries_after {
-            comparison.entries = loop {
+            reply.entries = loop {
                 if let Some(batch) = self.feeds.lock().batch_after(index) {
                     break batch;
                 }
                 tokio::time::sleep(BATCH_POLL_EVERY).await;
             };
         }
-        comparison
+        reply
     }
 
     /// Asks all other voters in rounds, and does what each round calls for, until the directory is converted.
     async fn run(&self, on_wait: OnWait<'_>) -> Result<(), Fault> {
         let members = self.conversion.source.members.list();
+        let own_id = self.reply.lock().member_id;
         let voters = members
             .iter()
-            .filter(|member| !member.is_learner && member.id != self.reply.member_id);
+            .filter(|member| !member.is_learner && member.id != own_id);
         let (mut awaited, mut since, mut next_log) = (Vec::new(), Instant::now(), Instant::now());
         let mut have_waited = BTreeSet::new();
         let start = loop {
@@ -136,16 +142,12 @@ impl Participant<'_> {
                 .clone()
                 .map(|member| async { (member.id, self.ask(member, None).await) });
             let replies = join_all(replies).await;
-            let own = Report {
-                reply: self.reply.clone(),
-                comparison: self.comparison.lock().clone(),
-            };
+            let own = self.reply.lock().clone();
             let decision = decide(&own, &replies, &have_waited);
             let reports = replies.iter().filter_map(|(_, report)| report.as_ref().ok());
-            let waiting = reports
-                .filter(|report| report.reply.is_waiting && report.reply.cluster_id == own.reply.cluster_id);
-            have_waited.extend(waiting.map(|report| report.reply.member_id));
-            self.comparison.lock().is_installing =
+            let waiting = reports.filter(|report| report.is_waiting && report.cluster_id == own.cluster_id);
+            have_waited.extend(waiting.map(|report| report.member_id));
+            self.reply.lock().is_installing =
                 matches!(decision, Decision::Claim | Decision::Proceed(Start::Own(_)));
             let reasons = match decision {
                 Decision::Proceed(start) => break start,
@@ -182,7 +184,7 @@ impl Participant<'_> {
             }
             tokio::time::sleep((since.elapsed() / 20).clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX)).await;
         };
-        if matches!(start, Start::Empty(_)) && self.comparison.lock().content.is_some() {
+        if matches!(start, Start::Empty(_)) && self.reply.lock().content.is_some() {
             warn!("this member's keys, leases or password hashes are not those that the cluster has adopted");
         }
         let conversion = self.conversion.clone();
@@ -200,9 +202,9 @@ impl Participant<'_> {
             }
             Err(fault) => return Err(fault),
         };
-        let mut comparison = self.comparison.lock();
-        comparison.at = Some(log_id(end));
-        (comparison.content, comparison.state) = digests.unzip();
+        let mut reply = self.reply.lock();
+        reply.at = Some(log_id(end));
+        (reply.content, reply.state) = digests.unzip();
         Ok(())
     }
 
@@ -252,7 +254,7 @@ impl Participant<'_> {
         let mut next_log = Instant::now();
         loop {
             match self.ask(owner, Some(index)).await {
-                Ok(report) if report.reply.log_end == Some(log_id(end)) => return report.comparison.entries,
+                Ok(report) if report.log_end == Some(log_id(end)) => return report.entries,
                 Ok(_) => return Vec::new(),
                 Err(error) if Instant::now() >= next_log => {
                     log_wait(
@@ -268,12 +270,12 @@ impl Participant<'_> {
     }
 
     /// Returns the report from the first of `member`'s URLs that gives one.
-    async fn ask(&self, member: &MemberRecord, entries_after: Option<u64>) -> Result<Report, String> {
+    async fn ask(&self, member: &MemberRecord, entries_after: Option<u64>) -> Result<AdoptionReply, String> {
         let mut last = "it has no peer URL".to_owned();
         for url in &member.peer_urls {
-            let asking = exchange::compare(self.transport, url, entries_after);
+            let asking = exchange::ask(self.transport, url, entries_after);
             last = match tokio::time::timeout(self.timeout, asking).await {
-                Ok(Ok((reply, comparison))) => return Ok(Report { reply, comparison }),
+                Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(error)) => format!("{url}: {error}"),
                 Err(_) => format!("{url}: no response"),
             };

@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer::{ClusterMember, ClusterReply};
 use kelson_raft::import::exchange;
-use kelson_raft::membership::join::{Description, describe, is_offer_to_found};
+use kelson_raft::membership::join::{describe, is_offer_to_found};
 use kelson_raft::network::transport::Transport;
 use tokio_util::sync::CancellationToken;
 
@@ -207,7 +207,7 @@ impl PeerProbe {
             // A member that has not converted etcd's data yet closes the connection on that request. It
             // responds only to the request of the adoption protocol.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                let reply = exchange::ask(transport, url)
+                let reply = exchange::ask(transport, url, None)
                     .await
                     .ok()
                     .filter(|reply| reply.is_waiting);
@@ -216,10 +216,10 @@ impl PeerProbe {
             }
             Err(error) => return Err(error),
         };
-        if is_offer_to_found(&description.cluster, self.own.cluster_id) {
+        if is_offer_to_found(&description, self.own.cluster_id) {
             return Ok(PeerState::Empty);
         }
-        if description.cluster.members.is_empty() {
+        if description.members.is_empty() {
             return Ok(PeerState::Joining);
         }
         let (probe, url) = (self.clone(), url.to_owned());
@@ -228,16 +228,7 @@ impl PeerProbe {
         view.map(PeerState::Member).map_err(io::Error::other)
     }
 
-    fn view_of(
-        &self,
-        url: &str,
-        Description {
-            cluster,
-            resumed_with,
-            joining_voters,
-            ..
-        }: &Description,
-    ) -> View {
+    fn view_of(&self, url: &str, cluster: &ClusterReply) -> View {
         let mut voters = cluster.members.iter().filter(|member| member.is_voter);
         let has_own_id = cluster
             .members
@@ -253,8 +244,8 @@ impl PeerProbe {
             is_by_voter: voters.any(|voter| voter.urls.iter().any(|listed| listed == url)),
             has_own_ids: has_own_id && cluster.cluster_id == self.own.cluster_id,
             listing: self.listing_in(cluster),
-            joining_voters: joining_voters.clone(),
-            has_resumed: self.token.is_some() && self.token == *resumed_with,
+            joining_voters: cluster.joining_voters.clone(),
+            has_resumed: self.token.is_some() && self.token == cluster.resumed_with,
         }
     }
 
