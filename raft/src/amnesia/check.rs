@@ -30,15 +30,12 @@ impl AmnesiaGuard {
     /// # Errors
     /// The reason why the two must not exchange Raft messages. If this member is the cause, it is stopping.
     pub(crate) async fn check_peer(&self, exchange: Exchange<'_>) -> Result<(), String> {
-        if let Some(report) = exchange.report
-            && self.is_new_incarnation(exchange.peer, report)
-            && !mutant!("wiped-member-votes")
-        {
+        if self.is_new_incarnation(exchange.peer, exchange.report) && !mutant!("wiped-member-votes") {
             // The test for a copy waits for a response from the sighted incarnation. Check first, so that a
             // loss of state is acted on without that delay. The check is repeated below, because the records
             // can change during the wait.
             self.check(exchange)?;
-            self.refuse_copy(exchange, report).await?;
+            self.refuse_copy(exchange).await?;
         }
         self.check_and_record(exchange).await
     }
@@ -50,9 +47,7 @@ impl AmnesiaGuard {
         // Mutant: reports are neither checked nor recorded.
         if !mutant!("wiped-member-votes") {
             self.check(exchange)?;
-            if let Some(report) = exchange.report {
-                self.record(peer, report);
-            }
+            self.record(peer, exchange.report);
         }
         let required_version = {
             let records = self.records.lock();
@@ -94,25 +89,22 @@ impl AmnesiaGuard {
     /// Computes the verdict on `exchange`, and acts on it.
     fn check(&self, exchange: Exchange<'_>) -> Result<(), String> {
         let Exchange { peer, report, .. } = exchange;
-        if report.is_some_and(is_malformed) {
+        if is_malformed(report) {
             return Err(format!("the incarnation report of member {peer:x} is malformed"));
         }
         let meeting = self.compare(exchange);
 
-        // Two cases are decided without a verdict.
-        if let Some(report) = report {
-            // A delayed report from an intact peer can look like lost state. Close the connection without
-            // accusing the peer, which will dial again.
-            let seems_outdated = meeting.peer.is_contradicted && !meeting.differs;
-            if seems_outdated && self.may_be_delayed(peer, report, exchange.since) {
-                kelson_storage::cover!("delayed_report_refused");
-                return Err(format!("this report of member {peer:x} is older than another"));
-            }
-            // A process that was reverted with its memory always stops. The verdict would spare a member that
-            // has a quorum, but this process only remembers a quorum from before the revert.
-            if self.is_reverted(report) {
-                return Err(self.stop(peer));
-            }
+        // Two cases are decided without a verdict. A delayed report from an intact peer can look like lost
+        // state. Close the connection without accusing the peer, which will dial again.
+        let seems_outdated = meeting.peer.is_contradicted && !meeting.differs;
+        if seems_outdated && self.may_be_delayed(peer, report, exchange.since) {
+            kelson_storage::cover!("delayed_report_refused");
+            return Err(format!("this report of member {peer:x} is older than another"));
+        }
+        // A process that was reverted with its memory always stops. The verdict would spare a member that
+        // has a quorum, but this process only remembers a quorum from before the revert.
+        if self.is_reverted(report) {
+            return Err(self.stop(peer));
         }
         self.act_on(verdict(&meeting), exchange)
     }
@@ -120,27 +112,25 @@ impl AmnesiaGuard {
     /// Gathers the facts that a verdict on `exchange` needs.
     fn compare(&self, exchange: Exchange<'_>) -> Meeting {
         let Exchange {
-            peer, report, own, ..
+            peer,
+            report,
+            own,
+            theirs,
+            ..
         } = exchange;
-        let theirs = exchange.theirs.unwrap_or_default();
-        let knows_this_member = |report: &peer::IncarnationReport| {
-            report.receiver_published || report.sightings.iter().any(|seen| seen.member == self.parts.id)
-        };
         Meeting {
             own: Side {
                 history: own,
-                is_known: report.is_some_and(knows_this_member),
-                is_contradicted: report.is_some_and(|report| {
-                    self.is_contradicted_by(report, restore_voids_records(theirs, own))
-                }),
+                is_known: report.receiver_published
+                    || report.sightings.iter().any(|seen| seen.member == self.parts.id),
+                is_contradicted: self.is_contradicted_by(report, restore_voids_records(theirs, own)),
             },
             peer: Side {
                 history: theirs,
                 is_known: self.has_run(peer),
-                is_contradicted: report
-                    .is_some_and(|report| self.contradicts(peer, report, restore_voids_records(own, theirs))),
+                is_contradicted: self.contradicts(peer, report, restore_voids_records(own, theirs)),
             },
-            differs: self.differs_from(peer, exchange.theirs, report),
+            differs: self.differs_from(peer, theirs, Some(report)),
             is_empty: self.is_empty(),
             is_restored: self.is_restored(),
             is_response: exchange.is_response,
@@ -152,11 +142,6 @@ impl AmnesiaGuard {
         let peer = exchange.peer;
         Err(match verdict {
             Verdict::Accept => return Ok(()),
-            Verdict::CloseForeign if exchange.theirs.is_none() => {
-                format!(
-                    "member {peer:x} runs a release that has no history id, and has never met this member"
-                )
-            }
             Verdict::CloseForeign => {
                 format!("member {peer:x} is of another history: one of the two was restored or recreated")
             }
@@ -227,10 +212,8 @@ impl AmnesiaGuard {
 
     /// Logs that `peer` has lost state, once for each of its incarnations. Returns the reason for closing the
     /// connection.
-    fn log_lost_state(&self, peer: u64, report: Option<&peer::IncarnationReport>) -> String {
-        let nonce = report
-            .and_then(|report| report.own.last())
-            .map_or(0, |running| running.nonce);
+    fn log_lost_state(&self, peer: u64, report: &peer::IncarnationReport) -> String {
+        let nonce = report.own.last().map_or(0, |running| running.nonce);
         if self.records.lock().logged.insert(peer, nonce) != Some(nonce) {
             kelson_storage::cover!("peer_accused");
             tracing::error!(

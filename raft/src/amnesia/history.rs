@@ -62,7 +62,7 @@ impl AmnesiaGuard {
     }
 
     /// Whether `peer` may have committed different entries than this member at the same log positions.
-    /// `theirs` is the peer's history report, or `None` if its release has no history id. `report` has the
+    /// `theirs` is the peer's history report. `report` has the
     /// peer's incarnations and sightings.
     ///
     /// Different ids do not prove that, because the id can also change while the log stays the same. A
@@ -76,12 +76,12 @@ impl AmnesiaGuard {
     pub(super) fn differs_from(
         &self,
         peer: u64,
-        theirs: Option<HistoryReport>,
+        theirs: HistoryReport,
         report: Option<&peer::IncarnationReport>,
     ) -> bool {
         let own = self.history_report().id;
         // An id of 0 means that the member has none yet, which proves no difference.
-        if own == 0 || theirs.is_some_and(|theirs| theirs.id == 0 || theirs.id == own) {
+        if own == 0 || theirs.id == 0 || theirs.id == own {
             return false;
         }
         !report.is_some_and(|report| self.has_met(peer, report))
@@ -110,8 +110,8 @@ impl AmnesiaGuard {
     /// A doubtful claim is believed only if the peer has a quorum, which means that its cluster can serve
     /// clients. If that cluster has removed this member with `--force-new-cluster`, ignoring the claim could
     /// leave both the old and the new cluster serving.
-    pub(crate) fn believes_removal(&self, peer: u64, theirs: Option<HistoryReport>) -> bool {
-        let is_in_doubt = theirs.is_some() && self.is_restored() || self.differs_from(peer, theirs, None);
-        !is_in_doubt || theirs.is_some_and(|theirs| theirs.has_quorum)
+    pub(crate) fn believes_removal(&self, peer: u64, theirs: HistoryReport) -> bool {
+        let is_in_doubt = self.is_restored() || self.differs_from(peer, theirs, None);
+        !is_in_doubt || theirs.has_quorum
     }
 }

@@ -135,10 +135,10 @@ impl AppliedState for StoreReader {
 #[derive(Clone, Copy)]
 pub(crate) struct Exchange<'r> {
     pub(crate) peer: u64,
-    /// The peer's incarnations; `None` for release 0.1.0.
-    pub(crate) report: Option<&'r peer::IncarnationReport>,
-    /// The peer's history id and quorum; `None` for a release before 0.4.0.
-    pub(crate) theirs: Option<HistoryReport>,
+    /// The peer's incarnations and sightings.
+    pub(crate) report: &'r peer::IncarnationReport,
+    /// The peer's history id and quorum.
+    pub(crate) theirs: HistoryReport,
     /// This member's history id and quorum, as reported to the peer.
     pub(crate) own: HistoryReport,
     /// When the connection or the request began.

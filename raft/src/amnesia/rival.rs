@@ -45,16 +45,12 @@ impl AmnesiaGuard {
         (records.sightings.of(peer)).is_some_and(|seen| !is_running(report, seen.nonce))
     }
 
-    /// Refuses the new incarnation that has sent `report`, if the sighted one still runs.
+    /// Refuses the new incarnation that has sent the report of `exchange`, if the sighted one still runs.
     ///
     /// # Errors
     /// The reason for closing the connection.
-    pub(super) async fn refuse_copy(
-        &self,
-        exchange: Exchange<'_>,
-        report: &peer::IncarnationReport,
-    ) -> Result<(), String> {
-        let peer = exchange.peer;
+    pub(super) async fn refuse_copy(&self, exchange: Exchange<'_>) -> Result<(), String> {
+        let Exchange { peer, report, .. } = exchange;
         let is_known_copy = (self.records.lock().copies.get(&peer))
             .is_some_and(|copies| copies.iter().any(|copy| has_run_as(report, *copy)));
         // A known copy is refused without a roll call, because it would otherwise take over while the

@@ -20,7 +20,7 @@ pub struct Records {
     /// Whether the refused directory is an old copy of this member's own data, so that it holds nothing that
     /// the cluster does not have.
     pub is_old_copy: bool,
-    /// The peer URLs of the other members. Releases before 0.4.0 record none.
+    /// The peer URLs of the other members. An old directory may record none.
     pub peer_urls: Vec<String>,
 }
 

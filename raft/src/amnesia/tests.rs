@@ -34,8 +34,8 @@ impl AppliedState for NoState {
 fn request(peer: u64, report: &peer::IncarnationReport, since: Instant) -> Exchange<'_> {
     Exchange {
         peer,
-        report: Some(report),
-        theirs: Some(HistoryReport::default()),
+        report,
+        theirs: HistoryReport::default(),
         own: HistoryReport::default(),
         since,
         is_response: false,

@@ -47,7 +47,7 @@ struct Series {
 struct Link {
     outbound: Option<Series>,
     inbound: Option<Series>,
-    report: Option<Report>,
+    report: Report,
     round_trip: Option<Duration>,
     /// Whether a connection that this member dialed has ended since the last response.
     is_closed: bool,
@@ -80,24 +80,18 @@ impl Links {
         Series { since, last: now }
     }
 
-    pub(super) fn responded(
-        &mut self,
-        peer: u64,
-        report: Option<Report>,
-        round_trip: Duration,
-        now: Instant,
-    ) {
+    pub(super) fn responded(&mut self, peer: u64, report: Report, round_trip: Duration, now: Instant) {
         let series = self.extended(self.peers.get(&peer).and_then(|link| link.outbound), now);
         let link = self.peers.entry(peer).or_default();
         (link.outbound, link.round_trip, link.is_closed) = (Some(series), Some(round_trip), false);
-        link.report = report.map(bounded);
+        link.report = bounded(report);
     }
 
-    pub(super) fn requested(&mut self, peer: u64, report: Option<Report>, now: Instant) {
+    pub(super) fn requested(&mut self, peer: u64, report: Report, now: Instant) {
         let series = self.extended(self.peers.get(&peer).and_then(|link| link.inbound), now);
         let link = self.peers.entry(peer).or_default();
         link.inbound = Some(series);
-        link.report = report.map(bounded);
+        link.report = bounded(report);
     }
 
     pub(super) fn close(&mut self, peer: u64) {
@@ -113,16 +107,16 @@ impl Links {
     }
 
     /// Returns the peers that respond when this member dials them.
-    pub(super) fn outbound(&self, now: Instant) -> impl Iterator<Item = (u64, Option<&Report>)> {
+    pub(super) fn outbound(&self, now: Instant) -> impl Iterator<Item = (u64, &Report)> {
         let up = self
             .peers
             .iter()
             .filter(move |(_, link)| self.up(link.outbound, now).is_some());
-        up.map(|(peer, link)| (*peer, link.report.as_ref()))
+        up.map(|(peer, link)| (*peer, &link.report))
     }
 
     /// Returns the peers whose links work in both directions.
-    pub(super) fn two_way(&self, now: Instant) -> impl Iterator<Item = (u64, Option<&Report>)> {
+    pub(super) fn two_way(&self, now: Instant) -> impl Iterator<Item = (u64, &Report)> {
         self.outbound(now)
             .filter(move |(peer, _)| self.up(self.peers[peer].inbound, now).is_some())
     }
@@ -161,7 +155,7 @@ impl Links {
         let link = self.peers.get(&peer)?;
         let outbound = self.up(link.outbound, now);
         outbound.or(self.up(link.inbound, now))?;
-        Some((link.report.as_ref()?, outbound.and(link.round_trip)))
+        Some((&link.report, outbound.and(link.round_trip)))
     }
 }
 

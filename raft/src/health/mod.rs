@@ -31,7 +31,7 @@ pub use self::elections::{Election, ElectionReason};
 pub use self::links::OneWayLink;
 pub(crate) use self::links::{EXCHANGE_EVERY, link_timeout};
 use self::links::{Links, has_clique};
-pub(crate) use self::report::{Report, assumed_report, reported_priority, reported_stall};
+pub(crate) use self::report::{Report, reported_priority, reported_stall};
 use crate::config::LeaderPriority;
 use crate::metrics::Gauge;
 use crate::type_config::{MembershipNow, voters_of};
@@ -160,9 +160,9 @@ impl Health {
         voters_of(&(self.members)()).collect()
     }
 
-    /// Records a response of `peer` on a connection that this member dialed. Release 0.2.0 sends no report.
-    pub(crate) fn responded(&self, peer: u64, report: Option<Report>, round_trip: Duration) {
-        if self.accepts(peer, report.as_ref()) {
+    /// Records a response of `peer` on a connection that this member dialed.
+    pub(crate) fn responded(&self, peer: u64, report: Report, round_trip: Duration) {
+        if self.accepts(peer, &report) {
             self.links
                 .lock()
                 .responded(peer, report, round_trip, Instant::now());
@@ -175,19 +175,17 @@ impl Health {
     }
 
     /// Records a request of `peer` on a connection that it dialed.
-    pub(crate) fn requested(&self, peer: u64, report: Option<Report>) {
-        if self.accepts(peer, report.as_ref()) {
+    pub(crate) fn requested(&self, peer: u64, report: Report) {
+        if self.accepts(peer, &report) {
             self.links.lock().requested(peer, report, Instant::now());
         }
     }
 
     /// Whether `peer` is a member, so that the table stays bounded. It also learns why that member was
     /// elected.
-    fn accepts(&self, peer: u64, report: Option<&Report>) -> bool {
-        if let Some(report) = report {
-            self.elections
-                .explain(peer, report.elected_in, report.election_reason);
-        }
+    fn accepts(&self, peer: u64, report: &Report) -> bool {
+        self.elections
+            .explain(peer, report.elected_in, report.election_reason);
         (self.members)().get_node(&peer).is_some()
     }
 
@@ -260,29 +258,22 @@ impl Health {
         let links = self.links.lock();
         (report.dials_only, report.dialed_only_by) = links.one_way(now);
         report.links = links.two_way(now).map(|(peer, _)| peer).collect();
-        // A release that sends no report is taken to be healthy and connected to all.
         let neighbors: Vec<_> = links
             .two_way(now)
             .filter(|(peer, _)| voters.contains(peer))
             .collect();
-        let healthy = neighbors
-            .iter()
-            .filter(|(_, report)| report.is_none_or(|report| report.is_healthy));
+        let healthy = neighbors.iter().filter(|(_, report)| report.is_healthy);
         let healthy: Vec<_> = healthy.collect();
-        let lists = |from: usize, to: usize| {
-            healthy[from]
-                .1
-                .is_none_or(|report| report.links.contains(&healthy[to].0))
-        };
+        let lists = |from: usize, to: usize| healthy[from].1.links.contains(&healthy[to].0);
         report.is_in_quorum = report.is_healthy
             && voters.contains(&self.id)
             && has_clique(healthy.len(), voters.len() / 2, |a, b| lists(a, b) && lists(b, a));
         // A link outlasts its last exchange by more than a leader's patience. A peer that has ended before it
         // met the leader must not make a follower look better connected.
-        let served = neighbors.iter().filter(|(peer, report)| {
-            !links.is_closed(*peer) && report.is_none_or(|report| report.is_in_quorum)
-        });
-        let priorities = served.map(|(_, report)| report.map(reported_priority).unwrap_or_default());
+        let served = neighbors
+            .iter()
+            .filter(|(peer, report)| !links.is_closed(*peer) && report.is_in_quorum);
+        let priorities = served.map(|(_, report)| reported_priority(report));
         let priorities = priorities.chain(report.is_in_quorum.then(|| reported_priority(&report)));
         report.reach = priorities.clone().count() as u32;
         let with_clients = priorities.filter(|priority| *priority > LeaderPriority::WITNESS);
@@ -313,12 +304,12 @@ impl Health {
     }
 
     /// Returns the voters that respond when this member dials them, with their reports.
-    pub(crate) fn responsive_voters(&self) -> Vec<(u64, Option<Report>)> {
+    pub(crate) fn responsive_voters(&self) -> Vec<(u64, Report)> {
         let (voters, links) = (self.voters(), self.links.lock());
         let responsive = links
             .outbound(Instant::now())
             .filter(|(peer, _)| voters.contains(peer));
-        responsive.map(|(peer, report)| (peer, report.cloned())).collect()
+        responsive.map(|(peer, report)| (peer, report.clone())).collect()
     }
 
     /// Returns a peer whose WAL has stalled, if the responsive voters are no quorum without such peers.
@@ -326,7 +317,7 @@ impl Health {
         let (stalled, working): (Vec<_>, Vec<_>) = self
             .responsive_voters()
             .into_iter()
-            .partition(|(_, report)| report.as_ref().is_some_and(|report| report.wal_stall.is_some()));
+            .partition(|(_, report)| report.wal_stall.is_some());
         let voters = self.voters();
         let has_quorum = (working.len() + usize::from(voters.contains(&self.id))) * 2 > voters.len();
         if has_quorum {
@@ -340,7 +331,7 @@ impl Health {
         let links = self.links.lock();
         let intervals = links
             .outbound(Instant::now())
-            .filter_map(|(_, report)| report?.heartbeat_interval);
+            .filter_map(|(_, report)| report.heartbeat_interval);
         intervals.min().map(Duration::from_micros)
     }
 
@@ -362,7 +353,7 @@ impl Health {
     /// voter is.
     pub(crate) fn longest_append_time(&self) -> Duration {
         let reports = self.responsive_voters().into_iter();
-        let others = reports.filter_map(|(_, report)| report?.fsync).max();
+        let others = reports.filter_map(|(_, report)| report.fsync).max();
         let fsync = Duration::from_micros(others.unwrap_or(0)).max(self.disk.newest_fsync());
         self.append_time().max(2 * fsync)
     }

@@ -9,15 +9,6 @@ use super::disk::DiskState;
 use super::{DiskPart, MemberHealth, OneWayLink, Stall};
 use crate::config::{LeaderPriority, MEMBERS_MAX};
 
-/// Returns what is assumed of a voter whose release sends no report: it is good enough only to succeed a
-/// stalled leader.
-pub(crate) fn assumed_report() -> Report {
-    Report {
-        is_in_quorum: true,
-        ..Report::default()
-    }
-}
-
 /// Returns a report in which only the fields about the disk are set.
 pub(super) fn of_disk(disk: &DiskState) -> Report {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);

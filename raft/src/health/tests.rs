@@ -45,8 +45,8 @@ impl Members {
                 .flat_map(|from| self.0.iter().map(move |to| (from, to)))
             {
                 if from.id != to.id && dials(from.id, to.id) {
-                    to.requested(from.id, Some(from.report()));
-                    from.responded(to.id, Some(to.report()), Duration::from_millis(3));
+                    to.requested(from.id, from.report());
+                    from.responded(to.id, to.report(), Duration::from_millis(3));
                 }
             }
         }

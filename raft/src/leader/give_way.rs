@@ -129,9 +129,7 @@ impl GiveWay {
         let matched = |id: u64| Some(replication.as_ref()?.get(&id)?.as_ref()?.index());
         let others = self.transfer.voters().into_iter().filter(|id| *id != context.id);
         let voters = others.map(|id| {
-            let report = reports
-                .remove(&id)
-                .map(|sent| sent.unwrap_or_else(crate::health::assumed_report));
+            let report = reports.remove(&id);
             let status = context.directory.statuses.get(id);
             Voter {
                 id,

@@ -265,9 +265,9 @@ impl Transfer {
         let (voters, health) = (self.voters(), &self.context.health);
         let (own, reports) = (health.report(), health.responsive_voters());
         let priority = |id: u64| match reports.iter().find(|(peer, _)| *peer == id) {
-            Some((_, Some(report))) if reported_stall(report).is_some() => None,
-            Some((_, Some(report))) => Some(priority_if_fit(&own, report)),
-            _ => Some(LeaderPriority::default()),
+            Some((_, report)) if reported_stall(report).is_some() => None,
+            Some((_, report)) => Some(priority_if_fit(&own, report)),
+            None => Some(LeaderPriority::default()),
         };
         let recent_commit = self.recent_commit.load(Ordering::Relaxed);
         let data = self.raft.data_metrics();

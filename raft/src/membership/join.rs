@@ -9,16 +9,15 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::peer;
-use kelson_storage::feature_level::FeatureLevel;
 use prost::Message;
 
 use super::wire::{request_message, response_of};
 use super::{MemberChange, Request};
 use crate::codec::invalid;
 use crate::network::connection::{Connection, own_hello};
-use crate::network::directory::feature_level_max;
 use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use crate::network::http::first_frame;
+use crate::network::release::{OlderPeer, announced, is_too_old};
 use crate::network::transport::{Listener, Reader, Transport, Writer};
 
 /// Most connections that [`Standby::respond`] serves concurrently. The others wait in the listen backlog.
@@ -138,18 +137,18 @@ pub(crate) async fn connect(transport: &dyn Transport, url: &str) -> io::Result<
 pub(crate) async fn greet(transport: &dyn Transport, url: &str) -> io::Result<(Connection, peer::Hello)> {
     let (reader, writer) = transport.connect(url).await?;
     let mut connection = Connection::bare(reader, writer);
-    let hello = peer::Hello {
-        version: PROTOCOL_VERSION,
-        purpose: Purpose::Join as u32,
-        ..peer::Hello::default()
-    };
-    connection.writer.put(Kind::Hello, &hello);
+    connection
+        .writer
+        .put(Kind::Hello, &own_hello(Purpose::Join as u32));
     connection.writer.flush().await?;
     let answer: peer::Hello = connection.reader.require().await?.expect(Kind::Hello)?;
-    if feature_level_max(&answer) < FeatureLevel::Two.number() {
-        return Err(invalid(
-            "it runs Kelson 0.1.0, which no member can join".to_owned(),
-        ));
+    if is_too_old(announced(&answer)) {
+        return Err(io::Error::other(OlderPeer {
+            cluster_id: answer.cluster_id,
+            release: announced(&answer).to_owned(),
+            peer: format!("member {:x}", answer.from),
+            own: "this member".to_owned(),
+        }));
     }
     if !answer.refusal.is_empty() {
         return Err(invalid(format!("it refused: {}", answer.refusal)));

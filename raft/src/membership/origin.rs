@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::member::MemberRecord;
 use tokio::sync::watch;
 
@@ -167,13 +166,6 @@ impl ChangeOrigin {
         }
         let mut connection = Connection::connect(context, leader, Purpose::Members).await?;
         connection.stop_counting();
-        if connection.feature_level_max < FeatureLevel::Two.number() {
-            return Ok(Err(ChangeError::FeatureLevel(format!(
-                "the leader {leader:x} runs Kelson 0.1.0, which cannot change the membership; upgrade it, or, to \
-                 remove a member, first run `kelson move-leader {:x}`",
-                context.id
-            ))));
-        }
         let (message, timeout) = (request_message(request), self.local.time_limit());
         let reply = connection
             .call(Kind::Change, &message, Kind::ChangeReply, timeout)

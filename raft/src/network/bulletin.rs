@@ -7,8 +7,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// State that the server shares with its peers without the log. It flows without a leader, and an older
-/// release ignores it.
+/// State that the server shares with its peers without the log. It flows without a leader.
 ///
 /// Both methods run on the consensus thread, and must not block.
 pub trait Bulletin: Send + Sync {

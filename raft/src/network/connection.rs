@@ -13,9 +13,10 @@ use kelson_storage::feature_level::FeatureLevel;
 use prost::Message;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use super::directory::{Directory, feature_level_max};
+use super::directory::Directory;
 use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use super::link::Links;
+use super::release::RELEASE;
 use super::sources::{Source, Sources, Verdict};
 use super::transport::{Reader, Transport, Writer};
 use crate::amnesia::{AmnesiaGuard, Exchange};
@@ -33,7 +34,7 @@ pub(crate) const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(500);
 
 /// The body of a `SnapshotProgress` frame whose sender waits for bytes, and has received none since its last
-/// such frame. The body is otherwise empty. Releases before 0.6.0 neither send nor read it.
+/// such frame. The body is otherwise empty.
 pub(crate) const SNAPSHOT_STARVED: &[u8] = &[1];
 
 /// What every peer connection needs: this member's ids, the transport, the directory, the amnesia guard, the
@@ -108,14 +109,14 @@ impl PeerContext {
     pub(crate) fn request_of<'r>(
         &self,
         peer: u64,
-        report: Option<&'r peer::IncarnationReport>,
+        report: &'r peer::IncarnationReport,
         theirs: Option<HistoryReport>,
         since: Instant,
     ) -> Exchange<'r> {
         Exchange {
             peer,
             report,
-            theirs,
+            theirs: theirs.unwrap_or_default(),
             own: self.history_for(peer),
             since,
             is_response: false,
@@ -126,7 +127,7 @@ impl PeerContext {
     pub(crate) fn response_of<'r>(
         &self,
         peer: u64,
-        report: Option<&'r peer::IncarnationReport>,
+        report: &'r peer::IncarnationReport,
         theirs: Option<HistoryReport>,
         since: Instant,
     ) -> Exchange<'r> {
@@ -144,6 +145,7 @@ pub(crate) fn own_hello(purpose: u32) -> peer::Hello {
         purpose,
         feature_level_max: FeatureLevel::MAX.number(),
         has_keepalives: true,
+        release: RELEASE.to_owned(),
         ..peer::Hello::default()
     }
 }
@@ -162,8 +164,6 @@ pub(crate) struct Connection {
     pub(crate) writer: FrameWriter,
     /// Number of the highest feature level that the peer supports.
     pub(crate) feature_level_max: u32,
-    /// Whether the peer knows [`Kind::Alive`].
-    pub(super) has_keepalives: bool,
     /// Counts it among the connections to the peer.
     pub(super) open: Option<OpenConnection>,
 }
@@ -313,18 +313,22 @@ impl Connection {
         if guess.is_some() && !is_target {
             return Err(WRONG_ADDRESS.into());
         }
-        let report = &answer.incarnations;
-        let exchange = context.response_of(target, report.as_ref(), answer.history, began);
-        let is_removed = answer.cluster_id == context.cluster_id && answer.removed;
-        if is_removed && context.amnesia.believes_removal(target, answer.history) {
+        if answer.cluster_id != context.cluster_id {
+            return Err(invalid(CLUSTER_ID_MISMATCH.to_owned()));
+        }
+        context.check_release_of(&answer).map_err(io::Error::other)?;
+        if answer.removed
+            && context
+                .amnesia
+                .believes_removal(target, answer.history.unwrap_or_default())
+        {
             context.directory.declare_removed();
         }
         // A refusal with a report may be the evidence that this member has lost state.
-        if is_target && (answer.refusal.is_empty() || report.is_some()) {
+        if is_target && (answer.refusal.is_empty() || answer.incarnations.is_some()) {
+            let report = answer.incarnations.unwrap_or_default();
+            let exchange = context.response_of(target, &report, answer.history, began);
             context.amnesia.check_peer(exchange).await.map_err(invalid)?;
-        }
-        if answer.cluster_id != context.cluster_id {
-            return Err(invalid(CLUSTER_ID_MISMATCH.to_owned()));
         }
         if !answer.refusal.is_empty() {
             return Err(invalid(format!("{url} refused: {}", answer.refusal)));
@@ -335,12 +339,11 @@ impl Connection {
                 answer.from
             )));
         }
-        context.directory.connected(target, feature_level_max(&answer));
+        context.directory.connected(target, answer.feature_level_max);
         Ok(Self {
             reader,
             writer,
-            feature_level_max: feature_level_max(&answer),
-            has_keepalives: answer.has_keepalives,
+            feature_level_max: answer.feature_level_max,
             open: Some(OpenConnection::new(peer)),
         })
     }
@@ -351,7 +354,6 @@ impl Connection {
             reader: FrameReader::new(reader),
             writer: FrameWriter::new(writer),
             feature_level_max: 0,
-            has_keepalives: false,
             open: None,
         }
     }

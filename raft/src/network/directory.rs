@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use kelson_proto::peer;
-use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::store::StoreReader;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::bulletin::BulletinSlot;
+use super::older_peers::OlderPeers;
 use super::peer_status::PeerStatuses;
 use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
 use crate::config::NodeConfig;
@@ -50,6 +50,7 @@ pub(crate) struct Directory {
     /// The versions and progress of the peers.
     pub(crate) statuses: PeerStatuses,
     pub(crate) bulletin: BulletinSlot,
+    pub(crate) older_peers: OlderPeers,
 }
 
 impl Directory {
@@ -64,6 +65,7 @@ impl Directory {
             heard: watch::Sender::new(None),
             statuses: PeerStatuses::new(store.clone()),
             bulletin: BulletinSlot::default(),
+            older_peers: OlderPeers::default(),
             store,
             contacts: watch::Sender::default(),
             failures: Mutex::default(),
@@ -86,13 +88,20 @@ impl Directory {
     /// member.
     pub(crate) fn label(&self, id: u64) -> Option<String> {
         let urls = self.members().get_node(&id)?.urls.clone();
+        let name = self.name(id).unwrap_or_else(|| "unnamed".to_owned());
+        Some(format!("{name} ({})", urls.join(",")))
+    }
+
+    /// Returns the name that member `id` has published, or else the one in `--initial-cluster`.
+    pub(super) fn name(&self, id: u64) -> Option<String> {
         let published = self.store.members().into_iter().find(|member| member.id == id);
         let name = published
             .map(|member| member.name)
             .filter(|name| !name.is_empty());
-        let listed = || urls.iter().find_map(|url| self.names_by_url.get(url)).cloned();
-        let name = name.or_else(listed).unwrap_or_else(|| "unnamed".to_owned());
-        Some(format!("{name} ({})", urls.join(",")))
+        name.or_else(|| {
+            let urls = self.members().get_node(&id)?.urls.clone();
+            urls.iter().find_map(|url| self.names_by_url.get(url)).cloned()
+        })
     }
 
     /// Returns a receiver that wakes when a peer's membership has changed [`Self::members`].
@@ -234,9 +243,4 @@ impl Directory {
         // The sender is a field of `self`, so the channel stays open.
         drop(self.removed.subscribe().wait_for(|removed| *removed).await);
     }
-}
-
-/// Returns the number of the highest feature level that the sender of `hello` supports.
-pub(crate) fn feature_level_max(hello: &peer::Hello) -> u32 {
-    hello.feature_level_max.max(FeatureLevel::One.number())
 }

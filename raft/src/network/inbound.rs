@@ -10,15 +10,14 @@ use super::frame::{Frame, FrameReader, FrameWriter, Kind};
 pub(crate) struct Inbound {
     pub(super) reader: FrameReader,
     pub(crate) writer: FrameWriter,
-    /// `None` if the dialer's release has no keepalives.
-    ticks: Option<Interval>,
+    ticks: Interval,
     /// The bytes that were received and sent by the last tick.
     counted: (u64, u64),
 }
 
 impl Inbound {
-    /// Wraps the halves of a connection. It sends keepalives at `ticks`, if there are any.
-    pub(crate) fn new(reader: FrameReader, writer: FrameWriter, ticks: Option<Interval>) -> Self {
+    /// Wraps the halves of a connection. It sends keepalives at `ticks`.
+    pub(crate) fn new(reader: FrameReader, writer: FrameWriter, ticks: Interval) -> Self {
         Self {
             reader,
             writer,
@@ -33,12 +32,9 @@ impl Inbound {
     /// neither a slow fsync nor a large frame on a slow link looks like silence to the dialer.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
-            let Some(ticks) = &mut self.ticks else {
-                return self.reader.next().await;
-            };
             tokio::select! {
                 biased;
-                _ = ticks.tick() => self.acknowledge().await?,
+                _ = self.ticks.tick() => self.acknowledge().await?,
                 frame = self.reader.next() => match frame? {
                     Some(Frame { kind: Kind::Alive, .. }) => {}
                     frame => return Ok(frame),

@@ -6,6 +6,7 @@
 //! pipeline never delays a heartbeat. Those for appends, heartbeats, forwarding and reports are standing
 //! connections: `link.rs` lists them, `keeper.rs` holds each open, `session.rs` is its dialing end and
 //! `inbound.rs` its accepting end. `sources.rs` finds a peer whose host name leads to an outdated address.
+//! [`release`] says which releases may meet, and `older_peers.rs` refuses the others.
 //! The RPCs are in `replication/`, `forward/` and `peer_service/`, and
 //! `docs/internals/peer-protocol.md` describes the protocol.
 
@@ -18,7 +19,9 @@ pub(crate) mod inbound;
 pub(crate) mod keeper;
 pub(crate) mod link;
 mod offload;
+mod older_peers;
 pub(crate) mod peer_status;
+pub mod release;
 pub(crate) mod session;
 pub(crate) mod sources;
 pub mod transport;

@@ -11,10 +11,11 @@ use kelson_storage::store::StoreReader;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::release::RELEASE;
 use crate::config::MEMBERS_MAX;
 
 /// Most characters that are kept of a peer's version.
-const RELEASE_CHARS_MAX: usize = 64;
+pub(super) const RELEASE_CHARS_MAX: usize = 64;
 
 /// Time after its last report for which a peer's watchers are expected. A member that is cut off sends them
 /// away within seconds, and one that is down should not cost its peers memory for long.
@@ -38,11 +39,10 @@ pub struct PeerStatus {
     pub at: Instant,
     /// Whether the peer was unable to serve its clients.
     pub is_unable: bool,
-    /// The peer's compact revision, or 0 if it had none. It is `None` for a release before 0.7.0.
-    pub compacted: Option<u64>,
-    /// The first revision of the peer's event ring since its last start or snapshot. It is `None` for a
-    /// release before 0.7.0.
-    pub ring_began_at: Option<u64>,
+    /// The peer's compact revision, or 0 if it had none.
+    pub compacted: u64,
+    /// The first revision of the peer's event ring since its last start or snapshot.
+    pub ring_began_at: u64,
     /// The members that the peer was linked to in both directions.
     pub links: Vec<u64>,
     /// Whether the peer's machine has refused the newest dial since the report, so that its process is gone.
@@ -93,7 +93,7 @@ impl PeerStatuses {
     /// Adds this member's status to `report`.
     pub(crate) fn describe(&self, report: peer::IncarnationReport) -> peer::IncarnationReport {
         peer::IncarnationReport {
-            release: env!("CARGO_PKG_VERSION").to_owned(),
+            release: RELEASE.to_owned(),
             applied: self.applied(),
             serving: Some(self.serving()),
             ..report
@@ -165,19 +165,19 @@ impl PeerStatuses {
     /// Records the response of `peer`. `expected` is [`Self::applied_anywhere`] from before the request, so
     /// that the age of a report does not count as lag.
     pub(crate) fn record(&self, peer: u64, report: &peer::IncarnationReport, expected: u64) {
-        let serving = report.serving;
+        let serving = report.serving.unwrap_or_default();
         let links = report.health.iter().flat_map(|health| &health.links);
         let status = PeerStatus {
             release: report.release.chars().take(RELEASE_CHARS_MAX).collect(),
             applied: report.applied,
             lag: expected.saturating_sub(report.applied),
             at: Instant::now(),
-            is_unable: serving.is_some_and(|serving| serving.is_unable),
-            compacted: serving.map(|serving| serving.compacted),
-            ring_began_at: serving.map(|serving| serving.ring_began_at),
+            is_unable: serving.is_unable,
+            compacted: serving.compacted,
+            ring_began_at: serving.ring_began_at,
             links: links.copied().take(MEMBERS_MAX).collect(),
             is_stopped: false,
-            resumes_from: serving.and_then(|serving| serving.resumes_from),
+            resumes_from: serving.resumes_from,
         };
         self.peers.lock().insert(peer, status);
         self.expect_watchers();
@@ -195,7 +195,7 @@ impl PeerStatuses {
         self.peers.lock().get(&peer).cloned()
     }
 
-    /// Discards the status of a peer that was removed, or whose release reports none.
+    /// Discards the status of a peer that was removed or refused.
     pub(crate) fn discard(&self, peer: u64) {
         self.peers.lock().remove(&peer);
         self.expect_watchers();

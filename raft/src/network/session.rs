@@ -1,14 +1,12 @@
 //! [`Session`]: one standing connection, which all of a member's senders share.
 //!
 //! Senders queue frames and never wait for the socket. One task writes them, reads all the time, and matches
-//! responses to the requests of their kind in order. So a sender can abandon a request without harming the
+//! responses to the requests in order. So a sender can abandon a request without harming the
 //! connection.
 
 use std::collections::VecDeque;
 use std::io;
 
-use kelson_proto::peer;
-use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -52,7 +50,7 @@ pub(crate) type Response = oneshot::Receiver<Frame>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {
     Open,
-    /// Nothing has arrived for [`SILENT_TICKS`], although something was due.
+    /// Nothing has arrived for [`SILENT_TICKS`].
     Silent,
     /// Bytes have arrived since the silence. TCP may only have retransmitted old ones, while this member's
     /// own bytes still wait for its backoff. The connection is open again with the response to a new request,
@@ -134,11 +132,6 @@ impl Session {
             freed: Notify::new(),
             status: watch::Sender::new(Status::Open),
         }
-    }
-
-    /// Whether the peer runs release 0.1.0.
-    pub(crate) fn is_of_first_release(&self) -> bool {
-        self.feature_level_max == FeatureLevel::One.number()
     }
 
     /// Queues a message that gets no response in order.
@@ -298,7 +291,7 @@ impl Session {
             biased;
             ended = self.write(&mut connection.writer) => ended,
             ended = self.read(&mut connection.reader) => ended,
-            ended = self.keep_alive(ticks, received, connection.has_keepalives) => ended,
+            ended = self.keep_alive(ticks, received) => ended,
             () = self.closed() => Err(ended()),
         };
         error
@@ -334,14 +327,12 @@ impl Session {
                 continue;
             }
             let mut queue = self.queue.lock();
-            // A release before 0.4.0 lets the response to a vote or a transfer overtake those to appends.
-            let oldest = queue.owed.iter().position(|owed| owed.kind == frame.kind);
             let Some(Owed {
                 bytes,
                 receiver,
                 confirms,
                 ..
-            }) = oldest.and_then(|at| queue.owed.remove(at))
+            }) = queue.owed.pop_front().filter(|owed| owed.kind == frame.kind)
             else {
                 return Err(invalid(format!("unexpected {:?} frame", frame.kind)));
             };
@@ -359,7 +350,6 @@ impl Session {
         &self,
         mut ticks: Interval,
         received: ReceivedBytes,
-        has_keepalives: bool,
     ) -> io::Result<std::convert::Infallible> {
         let (mut seen, mut quiet_ticks) = (0, 0_u32);
         loop {
@@ -368,32 +358,17 @@ impl Session {
             let is_quiet = total == seen;
             seen = total;
             self.queue.lock().tick(is_quiet);
-            // A quiet interval counts towards silence only if the peer owes a frame.
-            quiet_ticks = if is_quiet && self.probe(has_keepalives) {
+            quiet_ticks = if is_quiet {
                 quiet_ticks.saturating_add(1)
             } else {
                 0
             };
+            // The peer acknowledges any bytes, so the frames that fill the queue are probes enough.
+            if is_quiet && self.has_capacity() {
+                drop(self.send(Kind::Alive, ()));
+            }
             self.set_silent(quiet_ticks >= SILENT_TICKS);
         }
-    }
-
-    /// Asks the peer for a sign of life, and returns whether one is due.
-    ///
-    /// A release before 0.4.0 knows no `Alive` frame. It responds to a read index request, whose token 0
-    /// belongs to no round. On its other connections only a pending response is due.
-    fn probe(&self, has_keepalives: bool) -> bool {
-        if !has_keepalives && self.purpose != Purpose::Forward {
-            return !self.queue.lock().owed.is_empty();
-        }
-        // The frames that fill the queue are probes enough.
-        if self.has_capacity() {
-            drop(match has_keepalives {
-                true => self.send(Kind::Alive, ()),
-                false => self.send(Kind::ReadIndex, peer::ReadIndexRequest::default()),
-            });
-        }
-        true
     }
 
     fn set_silent(&self, is_silent: bool) {
@@ -433,7 +408,7 @@ pub(crate) fn ended() -> io::Error {
 mod tests {
     use std::time::Duration;
 
-    use futures::FutureExt;
+    use kelson_proto::peer;
     use tokio::time::{interval, sleep};
 
     use super::*;
@@ -442,25 +417,17 @@ mod tests {
     const TICK: Duration = Duration::from_millis(500);
 
     /// Runs `test` on the two ends of a connection.
-    async fn connected(has_keepalives: bool, test: impl AsyncFnOnce(&Session, Inbound)) {
-        connected_for(Purpose::Append, has_keepalives, test).await;
+    async fn connected(test: impl AsyncFnOnce(&Session, Inbound)) {
+        connected_for(Purpose::Append, test).await;
     }
 
-    async fn connected_for(
-        purpose: Purpose,
-        has_keepalives: bool,
-        test: impl AsyncFnOnce(&Session, Inbound),
-    ) {
+    async fn connected_for(purpose: Purpose, test: impl AsyncFnOnce(&Session, Inbound)) {
         let (near, far) = tokio::io::duplex(4096);
         let [near, far] = [near, far].map(|stream| {
             let (reader, writer) = tokio::io::split(stream);
             Connection::bare(Box::new(reader), Box::new(writer))
         });
-        let near = Connection {
-            has_keepalives,
-            ..near
-        };
-        let inbound = Inbound::new(far.reader, far.writer, has_keepalives.then(|| interval(TICK)));
+        let inbound = Inbound::new(far.reader, far.writer, interval(TICK));
         let session = Session::new(purpose, 0);
         let driven = async {
             session.drive(near, interval(TICK)).await;
@@ -490,7 +457,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_response_to_an_abandoned_request_is_not_taken_for_the_next() {
-        connected(true, async |session, mut inbound| {
+        connected(async |session, mut inbound| {
             drop(session.request(Kind::VoteCheck, check(1)).unwrap());
             let second = session.request(Kind::VoteCheck, check(2)).unwrap();
             echo(&mut inbound).await;
@@ -504,22 +471,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_vote_that_overtakes_an_append_reaches_its_own_request() {
-        connected(false, async |session, mut inbound| {
+    async fn a_response_out_of_order_ends_the_connection() {
+        connected(async |session, mut inbound| {
             let append = session.request(Kind::Append, ()).unwrap();
             let vote = session.request(Kind::PreVote, ()).unwrap();
             inbound.writer.put(Kind::VoteReply, &());
             inbound.writer.put(Kind::AppendReply, &());
             inbound.writer.flush().await.unwrap();
-            assert_eq!(vote.await.unwrap().kind, Kind::VoteReply);
-            assert_eq!(append.await.unwrap().kind, Kind::AppendReply);
+            assert!(vote.await.is_err() && append.await.is_err() && session.is_closed());
         })
         .await;
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_peer_that_reads_is_not_silent_however_late_it_responds() {
-        connected(true, async |session, mut inbound| {
+        connected(async |session, mut inbound| {
             let _response = session.request(Kind::VoteCheck, check(1)).unwrap();
             inbound.next().await.unwrap();
             tokio::select! {
@@ -533,7 +499,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_paused_peer_is_silent_and_keeps_its_connection() {
-        connected(true, async |session, mut inbound| {
+        connected(async |session, mut inbound| {
             sleep(100 * TICK).await;
             assert_eq!(status(session), Status::Silent);
             let response = session.request(Kind::VoteCheck, check(1)).unwrap();
@@ -550,7 +516,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn frames_that_were_not_asked_for_since_the_silence_confirm_no_connection() {
-        connected_for(Purpose::Forward, true, async |session, mut inbound| {
+        connected_for(Purpose::Forward, async |session, mut inbound| {
             for _outage in 0..3 {
                 session.until(Status::Silent).await;
                 sleep(TICK / 2).await;
@@ -571,22 +537,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_older_release_gets_no_keepalive_and_is_silent_only_if_it_owes_a_response() {
-        connected(false, async |session, mut inbound| {
-            sleep(100 * TICK).await;
-            assert_eq!(status(session), Status::Open);
-            assert!(inbound.next().now_or_never().is_none());
-            assert_eq!(inbound.reader.received_bytes().get(), 0);
-            let _response = session.request(Kind::VoteCheck, check(1)).unwrap();
-            sleep(TICK * (SILENT_TICKS + 1)).await;
-            assert_eq!(status(session), Status::Silent);
-        })
-        .await;
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn frames_in_flight_are_bounded_and_fail_with_the_connection() {
-        connected(true, async |session, inbound| {
+        connected(async |session, inbound| {
             let requests = std::iter::from_fn(|| session.request(Kind::VoteCheck, check(1)).ok());
             let mut responses: Vec<Response> = requests.take(10 * FRAMES_QUEUED_MAX).collect();
             assert_eq!(responses.len(), FRAMES_QUEUED_MAX);

@@ -3,12 +3,10 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::network::connection::{CLUSTER_ID_MISMATCH, PeerContext};
 use crate::network::frame::Purpose;
 use crate::network::keeper::Event;
-use crate::network::session::Session;
 
 /// The observer of the link to one peer for one purpose.
 pub(super) struct ContactLog {
@@ -19,8 +17,6 @@ pub(super) struct ContactLog {
     logged: Option<Logged>,
     /// Whether it was logged that this member waits for its admission.
     has_logged_wait: bool,
-    /// Whether the peer runs release 0.1.0, which closes the connection for reports after the hello.
-    closes_early: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +34,6 @@ impl ContactLog {
             purpose,
             logged: None,
             has_logged_wait: false,
-            closes_early: false,
         }
     }
 
@@ -49,10 +44,11 @@ impl ContactLog {
             Event::Up(session) => {
                 self.log(Logged::Established, None);
                 if carries_reports {
-                    self.connected(session);
+                    self.context
+                        .directory
+                        .connected(self.peer, session.feature_level_max);
                 }
             }
-            Event::Down(_) if self.closes_early => {}
             Event::Down(error) => {
                 self.logged = None;
                 if carries_reports {
@@ -112,20 +108,6 @@ impl ContactLog {
                 error,
                 "request sent was ignored by remote peer due to cluster ID mismatch"
             ),
-        }
-    }
-
-    fn connected(&mut self, session: &Session) {
-        let PeerContext {
-            directory, health, ..
-        } = &*self.context;
-        directory.connected(self.peer, session.feature_level_max);
-        self.closes_early = session.is_of_first_release();
-        if self.closes_early {
-            directory.statuses.discard(self.peer);
-            // That release does not dial for reports, so its direction is assumed to work.
-            health.responded(self.peer, None, Duration::ZERO);
-            health.requested(self.peer, None);
         }
     }
 

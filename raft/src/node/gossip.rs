@@ -17,6 +17,7 @@ use crate::health::EXCHANGE_EVERY;
 use crate::network::connection::PeerContext;
 use crate::network::frame::Kind;
 use crate::network::keeper::Keeper;
+use crate::network::release::OlderPeer;
 use crate::network::session::{Session, ended};
 use crate::runtime::executor::Tasks;
 use crate::server_watch::ServerWatch;
@@ -149,12 +150,13 @@ async fn exchange_reports(context: Arc<PeerContext>, peer: u64) {
         let session = links.reports.wait().await;
         changes.mark_unchanged();
         let urgent = context.directory.bulletin.urgent.notified();
-        // Release 0.1.0 closes the connection after the hello.
-        if !session.is_of_first_release()
-            && let Err(error) = exchange(&context, peer, &session).await
-        {
+        if let Err(error) = exchange(&context, peer, &session).await {
             tracing::debug!(remote_peer_id = format!("{peer:x}"), %error, "cannot exchange incarnation reports");
             session.close();
+            if OlderPeer::of(&error).is_some() {
+                let sessions = links.all().into_iter().filter_map(|(_, link)| link.session());
+                sessions.for_each(|session| session.close());
+            }
         }
         tokio::select! {
             biased;
@@ -182,8 +184,11 @@ async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Re
     let (guard, health, statuses) = (&context.amnesia, &context.health, &context.directory.statuses);
     let (expected, began) = (statuses.applied_anywhere(), Instant::now());
     let report = request_reports(context, peer, session).await?;
-    health.responded(peer, report.health.clone(), began.elapsed());
-    let exchange = context.response_of(peer, Some(&report), report.history, began);
+    context
+        .check_release(peer, &report.release, Some(&report))
+        .map_err(io::Error::other)?;
+    health.responded(peer, report.health.clone().unwrap_or_default(), began.elapsed());
+    let exchange = context.response_of(peer, &report, report.history, began);
     let met = guard.check_peer_again(exchange, health.election_timeout / 10);
     met.await.map_err(invalid)?;
     statuses.record(peer, &report, expected);

@@ -324,7 +324,7 @@ impl Node {
     }
 
     /// Returns the health of this member, or the newest report of a peer. It is `None` if the peer is
-    /// unreachable, or runs a release before 0.3.0.
+    /// unreachable.
     pub fn health(&self, member: u64) -> Option<MemberHealth> {
         self.inner.health.of(member)
     }

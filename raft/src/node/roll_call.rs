@@ -53,7 +53,7 @@ async fn call(
             _ = contacts.wait_for(|tried| tried.get(&peer) == Some(&false)) => {}
         }
     }
-    let session = link.session().filter(|session| !session.is_of_first_release())?;
+    let session = link.session()?;
     request_reports(context, peer, &session).await.ok()
 }
 

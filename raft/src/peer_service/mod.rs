@@ -1,10 +1,11 @@
 //! Inbound RPCs: accepts peer connections, and serves each in its own task.
 //!
 //! Nothing reaches openraft before the hello has passed the checks of cluster id, member id, protocol
-//! version, removal and lost state. The hello's purpose then selects the handler: [`raft`] for appends and
-//! votes, [`heartbeat`] for heartbeats, [`snapshot`] for snapshots, [`forward`] for requests to the leader,
-//! and [`members`] for membership changes and joining members. State hashes and incarnation reports are
-//! served here. [`room`] makes appends wait for disk space. [`validate`] decodes and checks the requests.
+//! version, removal, release and lost state. The hello's purpose then selects the handler: [`raft`] for
+//! appends and votes, [`heartbeat`] for heartbeats, [`snapshot`] for snapshots, [`forward`] for requests to
+//! the leader, and [`members`] for membership changes and joining members. State hashes and incarnation
+//! reports are served here. [`room`] makes appends wait for disk space. [`validate`] decodes and checks the
+//! requests.
 
 mod forward;
 mod heartbeat;
@@ -40,7 +41,6 @@ use crate::leader::service::LeaderServiceSlot;
 use crate::membership::origin::ChangeOrigin;
 use crate::metrics::PeerMetrics;
 use crate::network::connection::{CLUSTER_ID_MISMATCH, PeerContext, own_hello};
-use crate::network::directory::feature_level_max;
 use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use crate::network::http::first_frame;
 use crate::network::inbound::Inbound;
@@ -81,6 +81,19 @@ pub(crate) struct PeerService {
     pub(crate) transfer: watch::Sender<Option<TransferLeaderRequest<TypeConfig>>>,
 }
 
+/// Why a hello is refused.
+enum Refusal {
+    Logged(String),
+    /// The cause is harmless, or was logged where it was found.
+    Quiet(String),
+}
+
+impl From<String> for Refusal {
+    fn from(text: String) -> Self {
+        Self::Logged(text)
+    }
+}
+
 impl PeerService {
     /// Accepts connections and spawns a task for each, until the node stops.
     pub(crate) async fn listen(self: Arc<Self>, mut listener: Box<dyn Listener>, tasks: Tasks) {
@@ -112,7 +125,6 @@ impl PeerService {
                 io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the peer's hello")
             })??;
         let hello: peer::Hello = hello.expect(Kind::Hello)?;
-        let ticks = hello.has_keepalives.then(|| self.context.acknowledgement_ticks());
         let mut answer = peer::Hello {
             cluster_id: self.context.cluster_id,
             from: self.context.id,
@@ -125,18 +137,19 @@ impl PeerService {
         let is_wrong_guess =
             hello.is_guess && (hello.cluster_id, hello.to) != (self.context.cluster_id, self.context.id);
         let refusal = if is_wrong_guess {
-            Some("this address belongs to another member".to_owned())
+            Some(Refusal::Quiet(
+                "this address belongs to another member".to_owned(),
+            ))
         } else {
             self.admit(&hello, began, &mut answer).await.err()
         };
-        answer.refusal = refusal.clone().unwrap_or_default();
+        if let Some(Refusal::Quiet(text) | Refusal::Logged(text)) = &refusal {
+            answer.refusal.clone_from(text);
+        }
         answer.history = Some(self.context.history_for(hello.from));
         writer.put(Kind::Hello, &answer);
         writer.flush_within(self.context.reply_timeout).await?;
-        if is_wrong_guess {
-            return Ok(());
-        }
-        if let Some(refusal) = refusal {
+        if let Some(Refusal::Logged(refusal)) = &refusal {
             kelson_storage::cover!("peer_refused");
             let remote_peer = self.context.directory.label(hello.from);
             tracing::warn!(
@@ -145,6 +158,8 @@ impl PeerService {
                 refusal,
                 "refused a peer"
             );
+        }
+        if refusal.is_some() {
             return Ok(());
         }
         let peer = self.metrics_of(hello.from);
@@ -161,7 +176,7 @@ impl PeerService {
             source.and_then(|address| is_identified.then(|| self.context.sources.add(from, address)));
         let standing = |reader, writer| {
             self.context.links.redial(from);
-            Inbound::new(reader, writer, ticks)
+            Inbound::new(reader, writer, self.context.acknowledgement_ticks())
         };
         let serving = async {
             match purpose {
@@ -182,22 +197,22 @@ impl PeerService {
             // A member may have asked for its own removal, and a snapshot that has arrived is installed to
             // the end.
             Purpose::Members | Purpose::Join | Purpose::Snapshot => serving.await,
-            _ => self.until_removed(from, serving).await,
+            _ => self.until_refused(&hello, serving).await,
         }
     }
 
-    /// Checks a peer's hello, and completes the `answer`. The error is the refusal.
+    /// Checks a peer's hello, and completes the `answer`.
     async fn admit(
         &self,
         hello: &peer::Hello,
         began: Instant,
         answer: &mut peer::Hello,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let context = &self.context;
         let is_joining = Purpose::of(hello.purpose) == Some(Purpose::Join);
         if !is_joining {
             if hello.cluster_id != context.cluster_id {
-                return Err(CLUSTER_ID_MISMATCH.to_owned());
+                return Err(CLUSTER_ID_MISMATCH.to_owned().into());
             }
             // Both come before the check of the member id. A removed member may know only addresses that new
             // members have taken over, and a joiner that was replaced before its first contact hears only
@@ -206,7 +221,7 @@ impl PeerService {
             if context.directory.is_removed(hello.from) && !mutant!("removal-not-reported") {
                 kelson_storage::cover!("removed_member_refused");
                 answer.removed = true;
-                return Err(Fault::Removed.to_string());
+                return Err(Fault::Removed.to_string().into());
             }
             context.directory.hear(hello).map_err(|error| error.to_string())?;
             if hello.to != context.id {
@@ -215,35 +230,42 @@ impl PeerService {
                     remote_peer_id = format!("{:x}", hello.from),
                     "ignored streaming request; ID mismatch"
                 );
-                return Err("member ID mismatch".to_owned());
+                return Err("member ID mismatch".to_owned().into());
             }
         }
         if hello.version != PROTOCOL_VERSION {
-            return Err(format!(
-                "protocol version {} is not {PROTOCOL_VERSION}",
-                hello.version
-            ));
+            return Err(format!("protocol version {} is not {PROTOCOL_VERSION}", hello.version).into());
         }
         if is_joining {
             return Ok(());
         }
-        let report = hello.incarnations.as_ref();
+        context
+            .check_release_of(hello)
+            .map_err(|refusal| Refusal::Quiet(refusal.to_string()))?;
+        let report = hello
+            .incarnations
+            .as_ref()
+            .ok_or_else(|| "the hello has no incarnation report".to_owned())?;
         let checked = self
             .check_incarnations(
                 hello,
                 context.request_of(hello.from, report, hello.history, began),
             )
             .await;
-        answer.incarnations = report.map(|_| context.amnesia.report_for(hello.from));
-        checked.inspect(|()| context.directory.connected(hello.from, feature_level_max(hello)))
+        answer.incarnations = Some(context.amnesia.report_for(hello.from));
+        checked?;
+        context.directory.connected(hello.from, hello.feature_level_max);
+        Ok(())
     }
 
-    /// Runs `serving` until it ends or `peer` is removed. The peer learns of its removal when it reconnects.
-    async fn until_removed(
+    /// Runs `serving` until it ends, or the sender of `hello` is removed or turns out to be too old. The peer
+    /// learns the cause when it reconnects.
+    async fn until_refused(
         &self,
-        peer: u64,
+        hello: &peer::Hello,
         serving: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
+        let peer = hello.from;
         let mut membership = self.changes.membership.clone();
         let removed = async {
             // The channel closes only when the node stops.
@@ -257,6 +279,7 @@ impl PeerService {
             biased;
             ended = serving => ended,
             () = removed => Ok(()),
+            () = self.context.directory.older_peers.refused(hello) => Ok(()),
         }
     }
 
@@ -294,13 +317,11 @@ impl PeerService {
                 return Ok(());
             };
             let report: peer::IncarnationReport = frame.expect(Kind::IncarnationReport)?;
-            let exchange = self
-                .context
-                .request_of(peer, Some(&report), report.history, began);
+            let exchange = self.context.request_of(peer, &report, report.history, began);
             let met = guard
                 .check_peer_again(exchange, health.election_timeout / 10)
                 .await;
-            health.requested(peer, report.health);
+            health.requested(peer, report.health.unwrap_or_default());
             let directory = &self.context.directory;
             if met.is_ok() {
                 directory.bulletin.receive(peer, report.bulletin, None);

@@ -5,7 +5,7 @@
 //! fsync. Its acknowledgement may have been part of a quorum, so the entries must not simply be sent again.
 //! openraft treats such a conflict as a broken invariant of its own: the leader panics if assertions are
 //! enabled, and otherwise waits forever. Here it is an error of that peer alone, logged once, and replication
-//! to the peer stalls. The peer stops by itself ([`crate::amnesia`]) unless it runs release 0.1.0.
+//! to the peer stalls. The peer stops by itself ([`crate::amnesia`]).
 
 use std::collections::BTreeMap;
 use std::io;

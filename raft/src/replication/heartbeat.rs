@@ -242,9 +242,8 @@ impl Heartbeats {
                 );
                 tenure.step_down_to(own, Vote::new(term.max(own.saturating_add(1)), candidate));
             }
-            // Only a release before 0.4.0 checks its log first. This logs its loss.
-            Ok(Err(AppendError::Conflict { log_id, .. })) => {
-                drop(self.network.acknowledged.refused(sent.peer, vote, &log_id));
+            Ok(Err(AppendError::Conflict { .. })) => {
+                tracing::debug!("a heartbeat was refused with a conflict")
             }
             Err(error) => tracing::debug!(%error, "invalid response to a heartbeat"),
         }

@@ -45,6 +45,7 @@ mod near_quota;
 #[cfg(target_os = "linux")]
 mod netns;
 mod offline;
+mod older_peers;
 #[cfg(target_os = "linux")]
 mod partition;
 mod peer_port;

@@ -219,13 +219,12 @@ impl Facts {
     }
 
     /// Returns the reach by which members are compared. A link to a witness serves no client, so it is
-    /// normally left out. It counts if the leader has no connected quorum, or if some voter runs a release
-    /// that reports only the total.
+    /// normally left out. It counts if the leader has no connected quorum.
     fn reach(&self, report: &Report) -> u32 {
-        let mut reports = self.voters.iter().flat_map(|voter| &voter.report);
-        match report.client_reach {
-            Some(reach) if self.own.is_in_quorum && reports.all(|peer| peer.client_reach.is_some()) => reach,
-            _ => report.reach,
+        if self.own.is_in_quorum {
+            report.client_reach()
+        } else {
+            report.reach
         }
     }
 

@@ -58,8 +58,6 @@ fn voter(id: u64, words: &str) -> Voter {
             "clients" => report.client_reach = Some(number),
             "priority" => report.leader_priority = number as i32,
             "witness" => report.leader_priority = LeaderPriority::WITNESS.number(),
-            "0.5.0" => report.client_reach = None,
-            "0.2.0" => report = crate::health::assumed_report(),
             _ => panic!("{word}"),
         }
     }
@@ -146,7 +144,6 @@ fn a_stalled_leader_gives_way_to_a_member_whose_disk_works() {
         ("wal-stall=2000, ok, lags", Transfer(2, DiskStalled)),
         ("wal-stall=2000, lags, lags", StepDown(3, WalStalled)),
         ("wal-stall=2000, ok, witness", Transfer(2, DiskStalled)),
-        ("wal-stall=2000, 0.2.0, 0.2.0", Transfer(3, DiskStalled)),
         ("db-stall=5000, ok, lags", Transfer(2, DiskStalled)),
         ("db-stall=5000, lags, lags", Stay),
         ("db-stall=12000, checkpoint=9000, slow=1200", Stay),
@@ -164,7 +161,6 @@ fn links_to_members_with_clients_outrank_speed_and_priority() {
         ("slow=300, reach=2 priority=9, reach=2", Stay),
         ("reach=2, lags, down", Stay),
         ("reach=2, silent, reach=2", Stay),
-        ("reach=0, 0.2.0, 0.2.0", Stay),
         // The leader lacks only its link to the witness.
         ("reach=2, clients=2, down", Stay),
         // The link between the two sites is cut.
@@ -172,8 +168,6 @@ fn links_to_members_with_clients_outrank_speed_and_priority() {
             "reach=2 clients=1, down, witness clients=2",
             Transfer(3, PartialPartition),
         ),
-        // Nothing is wrong, but an older release counts the witness.
-        ("clients=2, 0.5.0, witness clients=2", Stay),
     ]);
 }
 
@@ -185,7 +179,6 @@ fn a_slow_leader_gives_way_only_to_a_far_faster_quorum() {
         ("slow=600, ok, down", Stay),
         ("slow=600, lags, lags", Stay),
         ("slow=600 briefly, ok, ok", Stay),
-        ("slow=600, 0.2.0, 0.2.0", Stay),
     ]);
 }
 

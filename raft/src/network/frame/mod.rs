@@ -45,9 +45,9 @@ pub(crate) enum Purpose {
     Forward = 4,
     /// Comparison of state hashes.
     Agreement = 5,
-    /// Exchange of incarnation reports. Release 0.1.0 closes it after the hello.
+    /// Exchange of incarnation reports.
     Incarnations = 6,
-    /// Membership changes, sent to the leader. Release 0.1.0 closes it after the hello.
+    /// Membership changes, sent to the leader.
     Members = 7,
     /// The requests of a member that has no ids yet. Both ids and the cluster id of its hello are 0.
     Join = 8,
@@ -107,7 +107,7 @@ pub(crate) enum Kind {
     ClusterReply = 27,
     Adoption = 28,
     AdoptionReply = 29,
-    /// An empty keepalive on a standing connection, sent only if both hellos announce it.
+    /// An empty keepalive on a standing connection.
     Alive = 30,
 }
 

@@ -10,6 +10,7 @@ use kelson_storage::revision::LogPosition;
 use super::force::Survivor;
 use crate::config::NodeConfig;
 use crate::membership::join::{Standby, describe};
+use crate::network::release::OlderPeer;
 use crate::network::transport::{Listener, Transport};
 
 /// A member of this cluster that has responded.
@@ -36,16 +37,23 @@ pub(super) async fn objection_to(
     // A dial, a TLS handshake and the peer's read barrier.
     let timeout = 4 * config.election_timeout + Duration::from_secs(1);
     let ask = async |(url, id): (String, Option<u64>)| {
-        let cluster = tokio::time::timeout(timeout, describe(transport, &url))
+        let cluster = match tokio::time::timeout(timeout, describe(transport, &url))
             .await
             .ok()?
-            .ok()?;
+        {
+            Ok(cluster) => cluster,
+            // A member that is too old cannot be asked, and may belong to a quorum.
+            Err(error) => {
+                let older = OlderPeer::of(&error).filter(|older| older.cluster_id == config.cluster_id)?;
+                return Some(Err(format!("{url} is running, on Kelson {}", older.release)));
+            }
+        };
         // A member that has lost its data, and waits to be admitted, has applied nothing.
-        (cluster.cluster_id == config.cluster_id && cluster.applied > 0).then_some(Response {
+        (cluster.cluster_id == config.cluster_id && cluster.applied > 0).then_some(Ok(Response {
             url,
             id,
             cluster,
-        })
+        }))
     };
     let standby = Standby {
         cluster_id: config.cluster_id,
@@ -71,8 +79,10 @@ pub(super) async fn objection_to(
         responses = join_all(peers(survivor, config).into_iter().map(ask)) => responses,
         never = responding => never,
     };
-    let responses: Vec<Response> = responses.into_iter().flatten().collect();
-    objection(survivor, config.id, &responses)
+    match responses.into_iter().flatten().collect::<Result<Vec<_>, _>>() {
+        Ok(responses) => objection(survivor, config.id, &responses),
+        Err(objection) => Some(objection),
+    }
 }
 
 /// Returns the URLs to ask, with their members' ids. `--initial-cluster` can be newer than this member's log.

@@ -1,6 +1,8 @@
 //! The versions that the server reports. Clients interpret them as etcd versions and enable features
 //! accordingly.
 
+pub use kelson_raft::network::release::{PREVIOUS_RELEASE, is_too_old, skips_a_release};
+
 /// The etcd release whose API this server speaks, as `Status.version` and `/version` report it.
 pub const SERVER_VERSION: &str = "3.7.1";
 

@@ -88,7 +88,11 @@ impl Inside {
             to: self.target,
             version: 3,
             purpose,
-            history: Some(peer::HistoryReport::default()),
+            feature_level_max: 4,
+            incarnations: Some(peer::IncarnationReport {
+                own: vec![peer::Incarnation::default()],
+                ..peer::IncarnationReport::default()
+            }),
             ..peer::Hello::default()
         }
     }
@@ -197,6 +201,14 @@ fn strangers(inside: &Inside) -> Vec<(&'static str, Vec<u8>, &'static str)> {
                 ..hello()
             }),
             "protocol version 9 is not 3",
+        ),
+        (
+            "no incarnations",
+            says(peer::Hello {
+                incarnations: None,
+                ..hello()
+            }),
+            "no incarnation report",
         ),
         ("an unknown purpose", says(inside.hello(99)), ""),
     ]

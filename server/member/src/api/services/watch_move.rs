@@ -113,7 +113,7 @@ pub(super) fn moved_starts(context: &ServiceContext, moves: Moves) -> Option<Ran
     }
     let compacted = voter_statuses(node)
         .filter(|status| status.is_unable || status.at.elapsed() > NOTICED_WITHIN)
-        .filter_map(|status| status.compacted)
+        .map(|status| status.compacted)
         .min()?;
     // Some other error would have ended a stream that requires a leader, so a compaction may do that too.
     let first = if moves == Moves::IfLeaderIsKnown {
@@ -124,12 +124,11 @@ pub(super) fn moved_starts(context: &ServiceContext, moves: Moves) -> Option<Ran
     Some(first..=next)
 }
 
-/// Returns the revision from which every voter can serve a moved watcher out of its event ring. It is
-/// `u64::MAX` beside a release that cannot do so at all.
+/// Returns the revision from which every voter can serve a moved watcher out of its event ring.  
 fn recent_from(node: &Node) -> u64 {
     let lasting = node.reader().event_ring().oldest_lasting();
     voter_statuses(node)
-        .map(|status| status.ring_began_at.unwrap_or(u64::MAX))
+        .map(|status| status.ring_began_at)
         .fold(lasting.unwrap_or_else(|| node.reader().revision() + 1), u64::max)
 }
 

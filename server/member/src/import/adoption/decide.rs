@@ -154,12 +154,6 @@ fn choose(own: &AdoptionReply, voters: &[&AdoptionReply], end: LogPosition) -> D
         Decision::Wait(others.map(|id| (id, why.to_owned())).collect())
     };
     let log_ends = log_ends(voters);
-    // A member of 0.2.0 converts as soon as its log is the most recent, so no other rule is safe beside one.
-    let voters = match voters.iter().all(|voter| voter.is_supported) {
-        true => voters,
-        false if voters[0].member_id == own.member_id => &voters[..1],
-        false => return wait_for(&voters[..1], "it has the most recent log, and converts its data"),
-    };
     let is_prepared = |report: &AdoptionReply| position(report.at) == Some(end);
     if !is_prepared(own) {
         let owner = voters[0].member_id;
@@ -242,7 +236,6 @@ mod tests {
             is_waiting: true,
             log_end: Some(LogId { term, index }),
             voters: vec![1, 2, 3],
-            is_supported: true,
             ..AdoptionReply::default()
         }
     }
@@ -382,14 +375,6 @@ mod tests {
             Decision::Proceed(start)
         );
         assert!(matches!(with(&own, &[claiming(2, 71), third]), Decision::Wait(_)));
-    }
-
-    #[test]
-    fn beside_an_older_release_the_most_recent_log_wins_alone() {
-        let old = changed(waiting(3, 1, 1), |old| old.is_supported = false);
-        let all = [waiting(1, 2, 2), prepared(2, Some((7, 70))), old];
-        assert_eq!(waits_for(with(&all[0], &all)), [2]);
-        assert_eq!(with(&all[1], &all), Decision::Claim);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
 use kelson_raft::import::exchange;
+use kelson_raft::network::release::OlderPeer;
 use kelson_raft::network::transport::Transport;
 use kelson_raft::offline::forced_mark;
 use kelson_storage::error::Fault;
@@ -69,7 +70,14 @@ pub async fn responds_at(
     timeout: Duration,
 ) -> Result<(), String> {
     // Each server waits for more of the other's request, so both are sent at once.
-    let kelson = async { Ok(exchange::ask(transport, url, None).await?.cluster_id == cluster_id) };
+    let kelson = async {
+        match exchange::ask(transport, url, None).await {
+            Ok(reply) => Ok(reply.cluster_id == cluster_id),
+            Err(error) => OlderPeer::of(&error)
+                .map(|older| older.cluster_id == cluster_id)
+                .ok_or(error),
+        }
+    };
     let etcd =
         async { io::Result::Ok(etcd_peer::members(transport.connect(url).await?).await?.id == cluster_id) };
     let (kelson, etcd) = (pin!(kelson), pin!(etcd));

@@ -54,7 +54,7 @@ impl TimeExchange {
     }
 
     /// Returns the milliseconds by which the wall clock of `peer` is at least ahead of this member's, or
-    /// behind it if negative. It is `None` if the peer is unreachable, or runs a release before 0.6.0.
+    /// behind it if negative. It is `None` if the peer is unreachable, or has not sent its time yet.
     pub(crate) fn offset_ms(&self, peer: u64) -> Option<i64> {
         let peers = self.peers.lock();
         let measured = peers.get(&peer)?;
@@ -114,9 +114,9 @@ impl Bulletin for TimeExchange {
             tokens: Some(tokens),
         }) = TimeReport::decode(message)
         else {
-            // The peer may have been rolled back a moment ago, so its last measurement must not count.
+            // The peer may have restarted a moment ago, so its last measurement must not count.
             self.peers.lock().remove(&peer);
-            self.tokens.meet_older_peer(now);
+            self.tokens.meet_peer_without_clocks(now);
             return;
         };
         self.tokens.merge(&tokens, now);

@@ -6,7 +6,7 @@
 //! and its lowest byte is replaced by that clock's id.
 //!
 //! A member issues tokens by a clock that agrees with its wall clock, and starts one if there is none. An
-//! expiry is therefore also a Unix time. That is how it is read by releases before 0.6.0, and after a restart
+//! expiry is therefore also a Unix time. That is how it is read after a restart
 //! of all members has lost the token clocks.
 
 use std::collections::BTreeMap;
@@ -85,7 +85,7 @@ pub(super) struct TokenClocks {
     /// The monotonic time until which a peer with token clocks counts as present.
     peer_until: Duration,
     /// The same for a peer that reads each expiry by its wall clock.
-    older_peer_until: Duration,
+    clockless_peer_until: Duration,
 }
 
 impl TokenClocks {
@@ -96,7 +96,7 @@ impl TokenClocks {
             clocks: BTreeMap::new(),
             next_id: first_id,
             peer_until: Duration::ZERO,
-            older_peer_until: Duration::ZERO,
+            clockless_peer_until: Duration::ZERO,
         }
     }
 
@@ -150,10 +150,10 @@ impl TokenClocks {
     /// Returns the clock that is closest to the wall clock among those that the peers know, or else the one
     /// that they will know first.
     ///
-    /// Without peers, or beside an older release, a wall clock may judge the token. Then only the closeness
-    /// counts.
+    /// Without peers, or beside one that has no token clocks yet, a wall clock may judge the token. Then only
+    /// the closeness counts.
     fn for_issuing(&self, ttl: Duration, now: Now) -> (&u8, &Clock) {
-        let are_shared = (self.older_peer_until..self.peer_until).contains(&now.monotonic);
+        let are_shared = (self.clockless_peer_until..self.peer_until).contains(&now.monotonic);
         let best = self.clocks.iter().min_by_key(|(_, clock)| {
             let unknown_for = clock.known_from.saturating_sub(clock.read(now));
             (
@@ -186,8 +186,8 @@ impl TokenClocks {
     }
 
     /// Takes note of a peer that has no token clocks.
-    pub(super) fn meet_older_peer(&mut self, now: Now) {
-        self.older_peer_until = now.monotonic + PRESENT_FOR;
+    pub(super) fn meet_peer_without_clocks(&mut self, now: Now) {
+        self.clockless_peer_until = now.monotonic + PRESENT_FOR;
     }
 
     /// Takes the clocks of a peer. A clock only moves forward, so a report that was delayed extends no token.
@@ -312,14 +312,15 @@ mod tests {
 
     #[test]
     fn a_correction_counts_immediately_unless_all_peers_know_the_earlier_clock() {
-        for (has_peer, has_older_peer, error) in [(false, false, 0), (true, true, 0), (true, false, 600)] {
+        for (has_peer, has_clockless_peer, error) in [(false, false, 0), (true, true, 0), (true, false, 600)]
+        {
             let (mut clocks, now) = (TokenClocks::new(0), at(10, 0));
             clocks.follow_wall_clock(TTL, at(0, 600));
             if has_peer {
                 clocks.merge(&[], now);
             }
-            if has_older_peer {
-                clocks.meet_older_peer(now);
+            if has_clockless_peer {
+                clocks.meet_peer_without_clocks(now);
             }
             assert!(clocks.expiry(TTL, now).abs_diff(at(10, error).wall + TTL) < Duration::from_millis(256));
         }

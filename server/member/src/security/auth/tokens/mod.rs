@@ -260,9 +260,9 @@ impl Tokens {
         self.retired.lock().merge(&report.retired_keys, now.monotonic);
     }
 
-    /// Takes note of a peer that sends no report, because it runs a release before 0.6.0.
-    pub(super) fn meet_older_peer(&self, now: Now) {
-        self.clocks.lock().meet_older_peer(now);
+    /// Takes note of a peer that sends no report, as it does while it starts.
+    pub(super) fn meet_peer_without_clocks(&self, now: Now) {
+        self.clocks.lock().meet_peer_without_clocks(now);
     }
 
     /// Returns `now` by the clock on which verified tokens of this kind expire.
