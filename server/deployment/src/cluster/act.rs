@@ -138,6 +138,7 @@ impl Cluster {
                 let (finding, _remedy) = wait.explain();
                 Err(anyhow!("{} is unhealthy: {finding}", site.member.name))
             }
+            Answer::TooOld(cause) => Err(anyhow!("{}: {cause}", site.member.name)),
             Answer::Rejected(cause) | Answer::Failed(cause) => {
                 Err(anyhow!("{} does not respond: {cause}", site.member.name))
             }
@@ -173,6 +174,11 @@ impl Cluster {
             directory: self.layout.quoted_path.clone(),
             lacks_bootstrap_record: self.layout.lacks_bootstrap_record(),
             binary_version: self.binary.version.clone(),
+            running_versions: self
+                .sites
+                .iter()
+                .filter_map(|site| Some((site.member.name.clone(), site.running_version()?)))
+                .collect(),
             undone_change,
             reverting_flags,
             rejecting_members: rejecting_sites.map(|site| site.member.name.clone()).collect(),

@@ -162,7 +162,7 @@ pub(super) fn await_renewed_certificates(cluster: &mut Cluster, run_state: &RunS
 }
 
 fn has_expiring_client(report: &Report) -> bool {
-    let mut clients = report.client_certificates.iter().flat_map(|table| &table.entries);
+    let mut clients = report.client_certificates.entries.iter();
     clients.any(|client| problems::expiry(report, client.expiry_ms).is_some())
 }
 

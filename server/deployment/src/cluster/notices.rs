@@ -300,12 +300,10 @@ fn refusal_of(client: &InUse<'_>, sites: &[&Site], now_ms: u64) -> Option<&'stat
 /// Returns a warning if the members of `reports` may not know every client of the last day. A member keeps
 /// its list of clients in memory, so the list is limited in size and starts empty after a restart.
 pub(super) fn incomplete_clients_caveat(reports: &[&Report]) -> Option<String> {
-    if let Some(report) = reports.iter().find(|report| {
-        !report
-            .client_certificates
-            .as_ref()
-            .is_some_and(|table| table.is_complete)
-    }) {
+    if let Some(report) = reports
+        .iter()
+        .find(|report| !report.client_certificates.is_complete)
+    {
         return Some(format!("{} cannot list all of its clients.", report.name));
     }
     let youngest = reports.iter().min_by_key(|report| report.uptime_seconds)?;

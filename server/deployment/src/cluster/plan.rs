@@ -201,10 +201,7 @@ fn state(machine: &Machine) -> String {
                 Role::Witness => "witness",
                 Role::Voter => "follower",
             };
-            match &view.build {
-                Some(build) => format!("{role:8}  {}, {build}", view.version),
-                None => format!("{role:8}  {}", view.version),
-            }
+            format!("{role:8}  {}, {}", view.version, view.build)
         }
         (Condition::NotServing(cause), _) => format!("unhealthy: {cause}"),
         (Condition::Unknown(cause), _) => format!("does not respond: {cause}"),

@@ -22,6 +22,8 @@ pub(super) struct World {
     pub lacks_bootstrap_record: bool,
     /// The release of the binary that the run installs, if it is known.
     pub binary_version: Option<String>,
+    /// The release of each running member that has reported one, by name.
+    pub running_versions: BTreeMap<String, String>,
     /// The change that the cluster directory does not have, and that the run would undo.
     pub undone_change: Option<String>,
     /// The `--set` flags that would give the machines the cluster directory's values, for each logged setting
@@ -199,8 +201,8 @@ pub(super) enum Fallback {
 pub(super) struct View {
     pub identity: Identity,
     pub version: String,
-    /// The kind of build, if the member reports it.
-    pub build: Option<String>,
+    /// The kind of build.
+    pub build: String,
     pub is_leader: bool,
     pub applied_index: u64,
     pub revision: u64,

@@ -1,24 +1,34 @@
 //! Why a connection fails, as its error shows, and what to do about that: [`Cause`] for one between members,
 //! and [`endpoint_remedy`] for the doctor's own.
 
+use kelson_raft::network::release::REFUSAL_WORDS;
+
+use crate::diagnosis::status::client::TOO_OLD_WORDS;
+
+/// What to do about a member whose release is too old.
+pub(super) const TOO_OLD_REMEDY: &str = "Upgrade all members by one release at a time, or stop them all and start them on the \
+                                         new release. See docs/upgrades.md.";
+
 /// The kind of a failed dial. The variants are ordered from the most specific to the least. If several
 /// members report different causes for one peer, the doctor shows the most specific one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     OtherCluster,
+    OldRelease,
     Certificate,
     Tls,
     Dns,
     Refused,
     Closed,
     Silence,
-    /// The error is none of the above, or the member's release reports none.
+    /// The error is none of the above, or is not known.
     Unknown,
 }
 
 /// Words of the errors, in lower case: those of Kelson, rustls, the resolver and the kernel. The first match
 /// decides.
-const WORDS: [(&str, Cause); 16] = [
+const WORDS: [(&str, Cause); 17] = [
+    (REFUSAL_WORDS, Cause::OldRelease),
     ("cluster id mismatch", Cause::OtherCluster),
     ("failed to lookup address", Cause::Dns),
     ("the name has no address", Cause::Dns),
@@ -41,7 +51,9 @@ const WORDS: [(&str, Cause); 16] = [
 pub(super) fn endpoint_remedy(error: &str) -> &'static str {
     // The words are those of rustls. An alert is the member's verdict on the doctor's certificate.
     let has = |words| error.contains(words);
-    if has("certificate expired") || has("certificate not valid yet") {
+    if has(TOO_OLD_WORDS) {
+        TOO_OLD_REMEDY
+    } else if has("certificate expired") || has("certificate not valid yet") {
         "The member runs, but its --cert-file or that file's CA is not valid at this machine's time. Renew it, which needs no \
          restart, or correct the clock."
     } else if has("invalid peer certificate") {
@@ -69,6 +81,7 @@ impl Cause {
                 "Correct the URL or its DNS name. If the member was started on an empty or foreign data directory, give it \
                  its own, or replace it.",
             ),
+            Self::OldRelease => ("the releases are too far apart", TOO_OLD_REMEDY),
             Self::Certificate => (
                 "a TLS certificate is rejected",
                 "Check --peer-cert-file and --peer-trusted-ca-file: the CA, the validity and the names. Files are reloaded \

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use super::cause::endpoint_remedy;
+use super::cause::{TOO_OLD_REMEDY, endpoint_remedy};
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 use super::survey::{ClusterReports, Waiting};
 use kelson_member::base::problem_kind::ProblemKind;
+use kelson_member::base::version::{KELSON_VERSION, is_too_old};
 use kelson_member::frontend::status_page::report::{Listener, Member, Problem, Report};
 use kelson_member::frontend::status_page::units::{micros, seconds};
 
@@ -228,7 +229,9 @@ fn exposure(report: &Report, listener: &Listener) -> Option<Finding> {
 }
 
 fn elections(report: &Report) -> Option<Finding> {
-    let unplanned: Vec<_> = (report.elections.iter().flatten())
+    let unplanned: Vec<_> = report
+        .elections
+        .iter()
         .filter(|election| {
             election.former_leader_id.is_some() && !PLANNED.contains(&election.reason.as_str())
         })
@@ -264,9 +267,8 @@ fn compaction(report: &Report) -> Option<Finding> {
 /// kube-apiserver cannot compact under the NOSPACE alarm, so its cluster needs a leader that can.
 fn kubernetes_compaction(reports: &[&Report]) -> Option<Finding> {
     let is_at_risk = |report: &&Report| {
-        let quotas = report.quotas.as_ref();
-        report.database.quota_bytes.is_some()
-            && quotas.is_some_and(|quotas| quotas.is_used_by_kubernetes && !quotas.compacts_near_quota)
+        let quotas = &report.quotas;
+        report.database.quota_bytes.is_some() && quotas.is_used_by_kubernetes && !quotas.compacts_near_quota
     };
     let text = "Kubernetes uses this cluster. If history fills the quota, kube-apiserver can no longer compact, and stays read-only.";
     let advice = Finding::new(
@@ -287,6 +289,13 @@ fn versions(side: &Side<'_>, survey: &ClusterReports) -> Option<Finding> {
         .filter(|(member, _)| side.head().lists(&member.id))
         .filter_map(|(member, _)| member.version.as_deref());
     let versions: BTreeSet<_> = own.chain(unchecked).collect();
+    if let Some(version) = versions.iter().find(|version| is_too_old(version)) {
+        let text = format!(
+            "Members of cluster {} run Kelson {version}, which cannot share a cluster with {KELSON_VERSION}.",
+            side.head().cluster_id
+        );
+        return Some(Finding::new(Advice, "versions", None, text, TOO_OLD_REMEDY));
+    }
     (versions.len() > 1).then(|| {
         let text = format!(
             "The members of cluster {} run different releases: {}.",

@@ -1,16 +1,15 @@
 //! Turns the problems that the members report themselves into findings of `kelson doctor`. No I/O.
 //!
 //! Each member's status report has a list of problems, such as a slow disk, a lagging member, an alarm, an
-//! expiring certificate or a failing backup. Several members often report the same problem, and an older
-//! release reports it in less detail. This file removes the duplicates, and gives each finding a severity and
-//! a remedy.
+//! expiring certificate or a failing backup. Several members often report the same problem. This file removes
+//! the duplicates, and gives each finding a severity and a remedy.
 
 use std::collections::BTreeSet;
 
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use kelson_member::base::problem_kind::{ProblemKind, QUOTA_ALARM_REMEDY, Severity};
-use kelson_member::frontend::status_page::report::{Problem, ProblemParts, Report};
+use kelson_member::frontend::status_page::report::{Problem, Report};
 
 /// The kinds of problem that are ignored here. A single report cannot tell who is at fault: if A cannot reach
 /// B, either of them may be cut off. The doctor's other checks derive these by comparing all reports.
@@ -42,16 +41,11 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
     let mut seen = BTreeSet::new();
     let mut findings = Vec::new();
     for (report, problem) in all {
-        // Release 0.2.0 sends neither a kind nor a member id. Such a problem is attributed to the member that
-        // reports it.
-        let member_id = (problem.member_id.as_ref()).or(problem.kind.is_empty().then_some(&report.member_id));
+        let member_id = problem.member_id.as_ref();
         let is_explained =
             problem.kind() == Some(ProblemKind::Lag) && member_id.is_some_and(|id| cut_off.contains(id));
-        // A member's own problems are always kept, even if several have the same kind. So are problems
-        // without a kind, which cannot be compared.
-        let is_new = seen.insert((&problem.kind, member_id, &problem.subject))
-            || is_own(report, problem)
-            || problem.kind.is_empty();
+        // A member's own problems are always kept, even if several have the same kind.
+        let is_new = seen.insert((&problem.kind, member_id, &problem.subject)) || is_own(report, problem);
         if is_new && !is_explained {
             findings.push(finding_for(report, problem, member_id.map(String::as_str)));
         }
@@ -64,7 +58,7 @@ fn finding_for(report: &Report, problem: &Problem, member_id: Option<&str>) -> F
     let kind = problem.kind();
     // A kind that this release does not know counts as advice, unless the member reports it as critical.
     let is_fault = kind.is_some_and(|kind| kind.severity() != Severity::Advice);
-    let has_remedy = problem.parts.as_ref().is_some_and(|parts| parts.remedy.is_some());
+    let has_remedy = problem.parts.remedy.is_some();
     // Choose the doctor's own remedy for this kind, if it has one; it replaces the member's. For alarms and
     // the archive, the member's remedy is more specific, and is kept.
     let advice = match kind {
@@ -73,7 +67,7 @@ fn finding_for(report: &Report, problem: &Problem, member_id: Option<&str>) -> F
         _ => kind.and_then(ProblemKind::doctors_remedy),
     };
     let name = member_id.map(|id| report.name_of(id));
-    let parts = (problem.parts.clone()).unwrap_or_else(|| guess_parts(problem, name, advice.is_some()));
+    let parts = &problem.parts;
     let remedy = advice
         .or(parts.remedy.as_deref())
         .unwrap_or("Run `kelson status` against that member.");
@@ -87,54 +81,4 @@ fn finding_for(report: &Report, problem: &Problem, member_id: Option<&str>) -> F
         Advice
     };
     Finding::new(severity, &problem.kind, member_id, text, remedy)
-}
-
-/// Splits a problem's text into a symptom and a remedy, for a release before 0.5.0, which does not send them
-/// separately. `name` is the name of the member at fault.
-///
-/// If the doctor has its own remedy for the problem (`has_advice`), the whole text is the symptom. Otherwise
-/// the last sentence is taken as the remedy.
-fn guess_parts(problem: &Problem, name: Option<&str>, has_advice: bool) -> ProblemParts {
-    let (symptom, remedy) = match problem.text.rsplit_once(". ") {
-        Some((symptom, remedy)) if !has_advice => (format!("{symptom}."), Some(remedy.to_owned())),
-        _ => (problem.text.clone(), None),
-    };
-    ProblemParts {
-        // This matches both "Member" and "member".
-        names_member: name.is_some_and(|name| symptom.contains(&format!("ember {name}"))),
-        symptom,
-        remedy,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_parts_of_a_problem_are_used_and_only_those_of_an_older_member_are_guessed() {
-        let judged = |parts| {
-            let problem = Problem {
-                kind: "slow_disk".to_owned(),
-                text: "The disk is slow. Stop other I/O. Or move.".to_owned(),
-                parts,
-                ..Problem::default()
-            };
-            let finding = finding_for(&Report::default(), &problem, Some("a1"));
-            format!("{}|{}", finding.text, finding.remedy)
-        };
-        let parts = ProblemParts {
-            symptom: "The disk is slow.".to_owned(),
-            remedy: Some("Stop other I/O. Or move.".to_owned()),
-            names_member: false,
-        };
-        assert_eq!(
-            judged(Some(parts)),
-            "Member a1: The disk is slow.|Stop other I/O. Or move."
-        );
-        assert_eq!(
-            judged(None),
-            "Member a1: The disk is slow. Stop other I/O.|Or move."
-        );
-    }
 }

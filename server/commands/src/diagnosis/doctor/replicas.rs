@@ -24,7 +24,7 @@ fn voting_replica(member: &Member) -> Option<Finding> {
 /// One replica reaches the default limit, which is harmless unless a tool adds its members as learners. So
 /// only Kubernetes gets this advice.
 fn learner_limit(report: &Report) -> Option<Finding> {
-    let (limit, quotas) = report.max_learners.zip(report.quotas.as_ref())?;
+    let (limit, quotas) = (report.max_learners, &report.quotas);
     let replicas = report
         .members
         .iter()

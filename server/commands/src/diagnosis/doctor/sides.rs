@@ -183,18 +183,9 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
         let key = report.database.encryption_key.as_ref();
         Some(key.map_or("no encryption".to_owned(), |key| format!("key {key}")))
     };
-    // An older release reports no such setting, and does not compact.
-    let near_quota = |report: &Report| {
-        Some(
-            report
-                .quotas
-                .as_ref()
-                .is_some_and(|quotas| quotas.compacts_near_quota)
-                .to_string(),
-        )
-    };
+    let near_quota = |report: &Report| Some(report.quotas.compacts_near_quota.to_string());
     let prefix_rules = |report: &Report| {
-        let rules = report.quotas.as_ref()?.prefix_rules.clone()?;
+        let rules = report.quotas.prefix_rules.clone()?;
         Some(if rules.is_empty() {
             "none".to_owned()
         } else {
@@ -240,7 +231,7 @@ pub(super) fn views(reports: &[&Report]) -> impl Iterator<Item = Finding> {
         ids.sort_unstable();
         Some(ids.join(" "))
     };
-    let level = |report: &Report| report.feature_level.map(|level| format!("level {level}"));
+    let level = |report: &Report| Some(format!("level {}", report.feature_level));
     let findings = [
         difference(reports, ("leaders", "leaders"), leader, REMEDY),
         difference(reports, ("member_lists", "lists of members"), members, REMEDY),

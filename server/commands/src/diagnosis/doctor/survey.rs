@@ -131,10 +131,6 @@ async fn fetch(reports: &Reports, url: &Url) -> Result<Report, NoReport> {
 /// Has the member at `url` dial its peers, and adds the failures to its `report`. This is a request of its
 /// own, so that a dial which outlasts `--command-timeout` does not cost the report.
 async fn add_test_dials(reports: &Reports, url: &Url, report: &mut Report) {
-    // Releases before 0.7.0 make no test dials.
-    if report.advertised_peer_urls.is_empty() {
-        return;
-    }
     let response = reports.with_query(url, "dial=true").await;
     // After a failed request, `failed_dials` is `None`, which means "not tested" and not "no failures".
     let dial_report = response.ok().and_then(|body| parse(&body).ok());

@@ -285,8 +285,10 @@ fn a_problem_of_the_cluster_is_reported_once_and_lag_only_without_a_known_cause(
 #[test]
 fn a_kind_from_another_release_keeps_its_name_and_severity() {
     for (is_critical, expected) in [(false, "new_kind"), (true, "new_kind!a")] {
-        let sent =
-            serde_json::json!({"kind": "new_kind", "is_critical": is_critical, "text": "", "member_id": "a"});
+        let sent = serde_json::json!({
+            "kind": "new_kind", "is_critical": is_critical, "text": "", "member_id": "a",
+            "parts": {"symptom": "", "names_member": false},
+        });
         let problem: Problem = serde_json::from_value(sent).unwrap();
         assert_eq!(checks(|report| report.problems.push(problem)), expected);
     }
@@ -321,7 +323,7 @@ fn each_threshold_is_reported_once_it_is_reached() {
                 former_leader_id: Some("b".to_owned()),
                 ..Election::default()
             };
-            report.elections = Some(vec![election; 4]);
+            report.elections = vec![election; 4];
         })
     };
     assert_eq!(at(0), "");
@@ -329,8 +331,30 @@ fn each_threshold_is_reported_once_it_is_reached() {
 }
 
 #[test]
+fn a_release_that_is_too_old_is_named_and_no_replacement_is_advised() {
+    let mut reports = cluster("abc");
+    reports[2].version = "0.9.0".to_owned();
+    fail(
+        &mut reports,
+        "*c c*",
+        &format!(
+            "member c runs Kelson 0.9.0, but {}",
+            kelson_raft::network::release::REFUSAL_WORDS
+        ),
+    );
+    let found = findings(reports);
+    assert_eq!(found.len(), 2, "{found:?}");
+    for finding in found {
+        assert!(
+            finding.text.contains("Kelson 0.9.0") && finding.remedy.contains("one release at a time"),
+            "{finding:?}"
+        );
+    }
+}
+
+#[test]
 fn members_are_compared_with_each_other() {
-    assert_eq!(checks(|report| report.version = "0.2.0".to_owned()), "versions");
+    assert_eq!(checks(|report| report.version = "7.0.0".to_owned()), "versions");
     assert_eq!(
         checks(|report| report.cluster_id = "f".to_owned()),
         "cluster_id! backup_age"
@@ -339,7 +363,7 @@ fn members_are_compared_with_each_other() {
     let encrypts = |report: &mut Report| report.database.encryption_key = Some("k".to_owned());
     assert_eq!(checks(encrypts), "encryption");
     let mut reports = cluster("abc");
-    (reports[0].feature_level, reports[1].feature_level) = (Some(4), Some(3));
+    reports[1].feature_level = 3;
     forget_leader(&mut reports[1]);
     reports[1].members[2].role = "leader".to_owned();
     assert_eq!(labels(reports), "leaders feature_levels");
@@ -455,12 +479,12 @@ fn kubernetes_is_advised_to_compact_near_the_quota_and_members_to_agree() {
         let mut reports = cluster("abc");
         for (place, report) in reports.iter_mut().enumerate() {
             report.database.quota_bytes = Some(1000);
-            report.quotas = Some(Quotas {
+            report.quotas = Quotas {
                 compacts_near_quota: flags[place],
                 prefix_rules: Some(rules[place].to_owned()),
                 is_used_by_kubernetes,
                 ..Quotas::default()
-            });
+            };
         }
         labels(reports)
     };
@@ -505,7 +529,7 @@ fn a_distant_witness_is_no_finding_and_a_cluster_of_witnesses_is_a_fault() {
 fn with_replica(round_trip_us: u64) -> Vec<Report> {
     let mut reports = cluster("abcd");
     for report in &mut reports {
-        report.max_learners = Some(1);
+        report.max_learners = 1;
         (report.members[1].role, report.members[1].has_replica_flag) = ("replica".to_owned(), true);
         for member in &mut report.members {
             member.round_trip_us = ((member.id == "b") != (report.member_id == "b")).then_some(round_trip_us);
@@ -530,11 +554,11 @@ fn a_replica_that_votes_or_keeps_kubeadm_from_joining_gets_advice() {
     {
         let mut reports = with_replica(0);
         for report in &mut reports {
-            report.max_learners = Some(limit);
-            report.quotas = Some(Quotas {
+            report.max_learners = limit;
+            report.quotas = Quotas {
                 is_used_by_kubernetes,
                 ..Quotas::default()
-            });
+            };
         }
         assert_eq!(labels(reports), expected);
     }
@@ -641,10 +665,10 @@ fn a_clients_certificate_is_named_once_until_any_member_has_seen_its_successor()
     let texts = |tables: [Vec<ClientCertificate>; 3]| {
         let mut reports = cluster("abc");
         for (report, entries) in reports.iter_mut().zip(tables) {
-            report.client_certificates = Some(ClientCertificates {
+            report.client_certificates = ClientCertificates {
                 entries,
                 is_complete: true,
-            });
+            };
         }
         let found = findings(reports);
         assert!(found.iter().all(|finding| finding.severity != Fault));

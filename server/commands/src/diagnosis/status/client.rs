@@ -15,6 +15,8 @@ use crate::common::connection::{
 };
 use kelson_member::api::client::{Access, Dialer, ServerHosts};
 use kelson_member::base::escape::{QUERY_VALUE_ESCAPES, percent_encoded};
+use kelson_member::base::key_text::bounded;
+use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old};
 use kelson_member::config::urls::Url;
 use kelson_member::frontend::http::wait::Wait;
 use kelson_member::frontend::status_page::report::{Failure, Login, Report, Session};
@@ -146,9 +148,33 @@ impl Reports {
     }
 }
 
-/// Decodes a report.
+/// The error of a report that this release cannot decode, because the member's release is too old.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the member runs Kelson {version}, and {KELSON_VERSION} {TOO_OLD_WORDS} {PREVIOUS_RELEASE} and later"
+)]
+pub struct TooOld {
+    /// The member's release.
+    pub version: String,
+}
+
+/// Words that only the text of [`TooOld`] has.
+pub(crate) const TOO_OLD_WORDS: &str = "supports only the reports of";
+
+/// Decodes a report. The version is read first, so that the error is [`TooOld`] if the release explains it.
 pub fn parse(json: &[u8]) -> anyhow::Result<Report> {
-    serde_json::from_slice(json).context("the response is no status report")
+    #[derive(serde::Deserialize)]
+    struct Head {
+        version: String,
+    }
+    const NO_REPORT: &str = "the response is no status report";
+    let Head { version } = serde_json::from_slice(json).context(NO_REPORT)?;
+    match serde_json::from_slice(json) {
+        Err(_) if is_too_old(&version) => bail!(TooOld {
+            version: bounded(version)
+        }),
+        report => report.context(NO_REPORT),
+    }
 }
 
 /// Sends one request on a new connection, and returns the body of a successful response.
@@ -196,5 +222,25 @@ pub async fn exchange(
     match hint {
         "" => Err(cause.into()),
         _ => Err(NoReport::Rejected(format!("{cause}{hint}")).into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_that_does_not_decode_is_blamed_on_its_release_only_if_that_is_too_old() {
+        let error = |json: &str| parse(json.as_bytes()).unwrap_err();
+        let old = error(r#"{"name": "m1", "version": "0.2.0"}"#);
+        assert!(old.is::<TooOld>() && old.to_string().contains("runs Kelson 0.2.0"));
+        for json in [&format!(r#"{{"version": "{PREVIOUS_RELEASE}"}}"#), "{}", "<html>"] {
+            assert_eq!(error(json).to_string(), "the response is no status report");
+        }
+        let whole = Report {
+            version: "0.9.0".to_owned(),
+            ..Report::default()
+        };
+        assert!(parse(&serde_json::to_vec(&whole).unwrap()).is_ok());
     }
 }

@@ -24,7 +24,7 @@ pub struct InUse<'a> {
 /// since, with another certificate.
 pub fn in_use<'a>(reports: &[&'a Report]) -> Vec<InUse<'a>> {
     let entries = reports.iter().flat_map(|report| {
-        let entries = (report.client_certificates.iter()).flat_map(|table| &table.entries);
+        let entries = report.client_certificates.entries.iter();
         entries.map(|entry| (report.name_of(&report.member_id), entry))
     });
     let program = |entry: &'a ClientCertificate| (&entry.common_name, &entry.address);

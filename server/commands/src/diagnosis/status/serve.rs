@@ -102,11 +102,7 @@ impl Site {
                     .await
                     .and_then(|json| parse(&json))
                 {
-                    Ok(mut report) => {
-                        // The page expects the list, which release 0.2.0 does not send.
-                        report.elections.get_or_insert_default();
-                        json(StatusCode::OK, &report)
-                    }
+                    Ok(report) => json(StatusCode::OK, &report),
                     Err(cause) => failure(StatusCode::BAD_GATEWAY, &format!("{cause:#}")),
                 }
             }

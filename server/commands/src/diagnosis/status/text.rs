@@ -1,7 +1,7 @@
 //! Formats a report for a terminal.
 
 use kelson_member::base::key_text::printable;
-use kelson_member::frontend::status_page::report::{Breakdown, Clients, Election, Member, Point, Report};
+use kelson_member::frontend::status_page::report::{Breakdown, Clients, Member, Point, Report};
 use kelson_member::frontend::status_page::units::{bytes, micros, percent, seconds};
 
 /// Number of the newest points whose mean rate and highest latency are shown: 1 minute.
@@ -9,9 +9,12 @@ const POINTS_SHOWN: usize = 30;
 
 /// Returns the report as sections of aligned columns.
 pub(super) fn render(report: &Report) -> String {
-    let mut sections = vec![summary(report), members(report)];
-    sections.extend(report.elections.as_ref().map(|all| elections(report, all)));
-    sections.push(requests(&report.requests));
+    let mut sections = vec![
+        summary(report),
+        members(report),
+        elections(report),
+        requests(&report.requests),
+    ];
     if report.keys_hidden {
         let note = "Key names are hidden, because this URL serves no keys.";
         sections.push(vec![vec![note.to_owned()]]);
@@ -61,7 +64,7 @@ fn summary(report: &Report) -> Rows {
         "Member",
         format!("{name} ({member_id}) of cluster {cluster_id}, Kelson {version}, up {uptime}")
     ]);
-    rows.extend(report.build.as_ref().map(|build| row!["Binary", build]));
+    rows.push(row!["Binary", &report.build]);
     let Report {
         revision,
         compact_revision,
@@ -109,14 +112,10 @@ fn database_sizes(report: &Report) -> String {
             bytes(quota)
         )
     });
-    let file = match database.disk_bytes {
-        Some(disk) => {
-            // The ratio of bytes in use to bytes on disk, rounded to the nearest tenth.
-            let tenths = (database.in_use_bytes.saturating_mul(10).saturating_add(disk / 2)) / disk.max(1);
-            format!("{} on disk, ratio {}.{}", bytes(disk), tenths / 10, tenths % 10)
-        }
-        None => format!("{} allocated", bytes(database.allocated_bytes)),
-    };
+    // The ratio of bytes in use to bytes on disk, rounded to the nearest tenth.
+    let disk = database.disk_bytes;
+    let tenths = (database.in_use_bytes.saturating_mul(10).saturating_add(disk / 2)) / disk.max(1);
+    let file = format!("{} on disk, ratio {}.{}", bytes(disk), tenths / 10, tenths % 10);
     format!("{} in use, {quota}, {file}", bytes(database.in_use_bytes))
 }
 
@@ -203,7 +202,8 @@ fn fsync(member: &Member) -> String {
     }
 }
 
-fn elections(report: &Report, elections: &[Election]) -> Rows {
+fn elections(report: &Report) -> Rows {
+    let elections = &report.elections;
     if elections.is_empty() {
         return vec![row!["No election since this member started"]];
     }
@@ -398,19 +398,6 @@ fn ago(report: &Report, time_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_report_of_release_0_2_0_is_shown_without_what_it_lacks() {
-        let report = serde_json::from_str(include_str!("report-0.2.0.json")).unwrap();
-        let text = render(&report);
-        let member = text.lines().find(|line| line.contains("leader ")).unwrap();
-        let cells: Vec<_> = member.split_whitespace().collect();
-        assert_eq!(cells[4..8], ["0", "-", "-", "-"], "{text}");
-        assert!(
-            text.starts_with("CRITICAL  NOSPACE") && !text.to_lowercase().contains("elect"),
-            "{text}"
-        );
-    }
 
     #[test]
     fn columns_are_aligned_and_a_cell_cannot_control_the_terminal() {

@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 
 use super::situation::Situation;
-use super::{bootstrap, recovery};
+use super::{bootstrap, recovery, releases};
 use crate::cluster::world::{Entry, Intent, Reach, Recovery, Restarts, View};
 
 /// Returns why the run must not continue, if there is a reason.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     // An outdated directory can cause each of the other findings, whose remedies would then be wrong.
     (situation.world.refusal_of_outdated_directory())
+        .or_else(|| releases::refusal(situation))
         .or_else(|| recovery::quorum_out_of_reach(situation))
         .or_else(|| unusable_machine(situation))
         .or_else(|| lockout(situation))

@@ -6,6 +6,7 @@
 //! | file | decides |
 //! |---|---|
 //! | `guards.rs` | whether the run must refuse to continue |
+//! | `releases.rs` | whether it must refuse because it would skip a release |
 //! | `delivery.rs` | which machine gets new files, or is rolled back |
 //! | `recovery.rs` | how `restore` and `recover` stop the old cluster and replace its data |
 //! | `bootstrap.rs` | when empty members may form a new cluster |
@@ -25,6 +26,7 @@ mod outcome;
 mod preconditions;
 mod quorum;
 mod recovery;
+mod releases;
 mod restarts;
 mod situation;
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub(crate) struct Binary {
     pub recipients: Recipients,
     /// The binary's release. `None` if it does not run on the workstation.
     pub version: Option<String>,
-    /// The kind of build that the binary says it is. An optimized one of release 0.8.0 or older says nothing.
+    /// The kind of build that the binary says it is.
     pub build: Option<&'static str>,
     digest: OnceLock<std::io::Result<String>>,
 }

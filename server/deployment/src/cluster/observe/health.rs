@@ -18,6 +18,8 @@ pub(super) struct Health {
     pub view: Option<View>,
     /// The whole report that `view` is a part of.
     pub report: Option<Box<Report>>,
+    /// The member's release, which is also known if it is too old for a `view`.
+    pub version: Option<String>,
     pub key: RunningKey,
     pub work: Work,
     /// Whether the member is running, but TLS has failed or the member has denied the request.
@@ -63,6 +65,7 @@ impl Health {
             condition,
             view: None,
             report: None,
+            version: None,
             key: RunningKey::Unreported,
             work,
             is_rejecting: false,
@@ -93,6 +96,10 @@ impl Health {
             Answer::Rejected(cause) => Self {
                 is_rejecting: true,
                 ..without_report(Condition::Unknown(cause), Work::None)
+            },
+            Answer::TooOld(cause) => Self {
+                version: Some(cause.version.clone()),
+                ..without_report(Condition::Unknown(cause.to_string()), Work::None)
             },
             Answer::Failed(cause) => without_report(Condition::Unknown(cause), Work::None),
         }
@@ -130,10 +137,7 @@ impl Health {
                 .and_then(|own_entry| own_entry.applied_index)
                 .unwrap_or(0),
             revision: report.revision,
-            database_bytes: report
-                .database
-                .disk_bytes
-                .unwrap_or(report.database.allocated_bytes),
+            database_bytes: report.database.disk_bytes,
             is_converting: report.database.is_converting,
             has_missing_files,
             members: report.members.iter().map(entry).collect(),
@@ -148,6 +152,7 @@ impl Health {
                 .clone()
                 .map_or(RunningKey::Plaintext, RunningKey::Id),
             work: if is_behind { Work::CatchingUp } else { Work::None },
+            version: Some(report.version.clone()),
             report: Some(report),
             is_rejecting: false,
         }

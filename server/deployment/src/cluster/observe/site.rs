@@ -240,6 +240,11 @@ impl Site {
         self.health.is_rejecting
     }
 
+    /// Returns the release that the member has reported, even if the rest of its report was unusable.
+    pub(crate) fn running_version(&self) -> Option<String> {
+        self.health.version.clone()
+    }
+
     /// Returns the URLs that lead to the member through ssh.
     pub(crate) fn tunnels(&self) -> Option<&ClientUrls> {
         self.remote.as_ref().ok()?.tunnels()

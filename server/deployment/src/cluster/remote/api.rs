@@ -9,7 +9,7 @@ use kelson_proto::etcdserverpb as pb;
 use tonic::{Response, Status};
 
 use crate::cluster::desired::Credentials;
-use kelson_commands::diagnosis::status::client::{NoReport, Reports, exchange, parse};
+use kelson_commands::diagnosis::status::client::{NoReport, Reports, TooOld, exchange, parse};
 use kelson_member::api::client::{Access, Client, Dialer, ServerHosts, cause};
 use kelson_member::base::runtime::Runtime;
 use kelson_member::config::urls::Url;
@@ -34,6 +34,8 @@ pub(crate) enum Answer {
     Waits(Box<Wait>),
     /// The member is running, but TLS has failed or the member has denied the request, for this cause.
     Rejected(String),
+    /// The member runs a release whose report cannot be decoded.
+    TooOld(TooOld),
     /// The request has failed, for this cause.
     Failed(String),
 }
@@ -123,7 +125,9 @@ impl Api {
                     .then(|| "it has no leader".to_owned()),
                 report: Box::new(report),
             },
-            Ok(Err(error)) => Answer::Failed(format!("{error:#}")),
+            Ok(Err(error)) => error
+                .downcast()
+                .map_or_else(|error| Answer::Failed(format!("{error:#}")), Answer::TooOld),
             Err(NoReport::Waits(wait)) => Answer::Waits(wait),
             Err(NoReport::UntrustedIssuer(cause)) => Answer::Rejected(format!(
                 "{cause} (run 'kelson cluster pull', or for a CA of your own replace client-ca.crt, or the file that \

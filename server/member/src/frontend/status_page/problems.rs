@@ -52,10 +52,8 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(own_certificates(report));
     problems.extend(quota(report));
     problems.extend(compaction_near_quota(report));
-    let prefixes = report.quotas.iter().flat_map(|quotas| &quotas.prefixes);
-    problems.extend(prefixes.filter_map(prefix_quota));
-    let flawed_rules = report.quotas.iter().flat_map(|quotas| &quotas.flawed_rules);
-    problems.extend(flawed_rules.map(prefix_rule));
+    problems.extend(report.quotas.prefixes.iter().filter_map(prefix_quota));
+    problems.extend(report.quotas.flawed_rules.iter().map(prefix_rule));
     problems.extend(backup(report));
     problems.extend(archive(report));
     problems.extend(report.downgrade.as_ref().map(|version| {
@@ -109,11 +107,11 @@ impl Problem {
         let problem = Self {
             is_critical: kind.severity() == Severity::Critical,
             text: symptom.clone(),
-            parts: Some(ProblemParts {
+            parts: ProblemParts {
                 symptom,
                 remedy: None,
                 names_member: false,
-            }),
+            },
             kind: kind.name().to_owned(),
             member_id: member_id.map(str::to_owned),
             subject: None,
@@ -127,7 +125,7 @@ impl Problem {
     /// As [`Problem::new`], for a symptom that names the member at fault.
     fn about(kind: ProblemKind, member_id: &str, symptom: String) -> Self {
         let mut problem = Self::new(kind, Some(member_id), symptom);
-        problem.parts.get_or_insert_default().names_member = true;
+        problem.parts.names_member = true;
         problem
     }
 
@@ -137,7 +135,7 @@ impl Problem {
 
     pub(super) fn with_remedy(mut self, remedy: &str) -> Self {
         self.text = format!("{} {remedy}", self.text);
-        self.parts.get_or_insert_default().remedy = Some(remedy.to_owned());
+        self.parts.remedy = Some(remedy.to_owned());
         self
     }
 }
@@ -315,7 +313,7 @@ fn quota(report: &Report) -> Option<Problem> {
 }
 
 fn compaction_near_quota(report: &Report) -> Option<Problem> {
-    let age = report.quotas.as_ref()?.compaction_age_seconds?;
+    let age = report.quotas.compaction_age_seconds?;
     let text = format!(
         "History was discarded {} ago, because the database was near its quota or short of disk space.",
         seconds(age)
@@ -579,10 +577,10 @@ mod tests {
                 ..PrefixQuota::default()
             }];
             assert_eq!(
-                kinds(|report, _| report.quotas = Some(Quotas {
+                kinds(|report, _| report.quotas = Quotas {
                     prefixes,
                     ..Quotas::default()
-                })),
+                }),
                 expected
             );
         }
@@ -595,7 +593,7 @@ mod tests {
                 compaction_age_seconds: Some(age),
                 ..Quotas::default()
             };
-            assert_eq!(kinds(|report, _| report.quotas = Some(quotas)), expected);
+            assert_eq!(kinds(|report, _| report.quotas = quotas), expected);
         }
     }
 

@@ -3,6 +3,9 @@
 //!
 //! Every text that a client can choose is escaped by [`crate::base::key_text`]. Times are Unix milliseconds,
 //! and ids are hexadecimal strings, because JavaScript's numbers cannot hold them.
+//!
+//! The commands of adjacent releases read each other's reports. So no field may be removed, and a new field
+//! needs a default for one release.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +24,8 @@ pub struct Report {
     pub member_id: String,
     pub name: String,
     pub version: String,
-    /// The kind of build, such as `tuned build`. Releases up to 0.8.0 do not report it.
-    pub build: Option<String>,
+    /// The kind of build, such as `tuned build`.
+    pub build: String,
     pub etcd_version: String,
     pub uptime_seconds: u64,
     pub auth_enabled: bool,
@@ -30,52 +33,42 @@ pub struct Report {
     pub revision: u64,
     pub compact_revision: u64,
     pub key_count: u64,
-    /// `None` below feature level 4. Releases before 0.4.0 send none of these four.
+    /// `None` below feature level 4.
     pub history_id: Option<String>,
-    pub feature_level: Option<u32>,
+    pub feature_level: u32,
     /// The target version, while a downgrade is enabled.
     pub downgrade: Option<String>,
-    #[serde(default)]
     pub unsafe_no_fsync: bool,
-    /// `--max-learners`. `None` from releases before 0.6.0.
-    pub max_learners: Option<u64>,
+    /// `--max-learners`.
+    pub max_learners: u64,
     pub problems: Vec<Problem>,
     pub members: Vec<Member>,
-    /// Release 0.2.0 does not send it.
-    #[serde(default)]
     pub one_way_links: Vec<Link>,
-    /// The newest first. `None` from release 0.2.0.
-    pub elections: Option<Vec<Election>>,
-    /// The earliest expiry first. Release 0.2.0 does not send it.
-    #[serde(default)]
+    /// The newest first.
+    pub elections: Vec<Election>,
+    /// The earliest expiry first.
     pub certificates: Vec<Certificate>,
-    /// `None` from releases before 0.8.0.
-    pub client_certificates: Option<ClientCertificates>,
-    /// Release 0.2.0 does not send it.
-    #[serde(default)]
+    pub client_certificates: ClientCertificates,
     pub listeners: Vec<Listener>,
-    /// `--initial-advertise-peer-urls`. Releases before 0.7.0 do not send it.
-    #[serde(default)]
+    /// `--initial-advertise-peer-urls`.
     pub advertised_peer_urls: Vec<String>,
     /// The test dials that have failed. `None` unless the request has asked for test dials.
     pub failed_dials: Option<Vec<FailedDial>>,
     pub alarms: Vec<Alarm>,
     pub database: Database,
-    /// `None` from releases before 0.5.0.
-    pub quotas: Option<Quotas>,
+    pub quotas: Quotas,
     pub backup: Backup,
-    /// `None` if the member does not archive, and from release 0.2.0.
+    /// `None` if the member does not archive.
     pub archive: Option<Archive>,
     pub requests: Vec<Point>,
-    /// Whether [`Report::hide_keys`] was applied. Release 0.2.0 does not send it.
-    #[serde(default)]
+    /// Whether [`Report::hide_keys`] was applied.
     pub keys_hidden: bool,
     pub keys: Breakdown,
     pub writes: Breakdown,
     pub writes_seconds: u64,
     pub watchers: Watchers,
     pub slow_requests: SlowRequests,
-    /// `None` with `--fairness=false`, and from release 0.2.0.
+    /// `None` with `--fairness=false`.
     pub clients: Option<Clients>,
 }
 
@@ -108,11 +101,10 @@ impl Report {
     pub(crate) fn hide_keys(&mut self) {
         self.keys_hidden = true;
         (self.keys, self.writes) = Default::default();
-        if let Some(quotas) = &mut self.quotas {
-            (quotas.prefix_rules, quotas.is_used_by_kubernetes) = (None, false);
-            quotas.prefixes.iter_mut().for_each(|usage| usage.prefix = None);
-            quotas.flawed_rules.iter_mut().for_each(|flaw| flaw.rule = None);
-        }
+        let quotas = &mut self.quotas;
+        (quotas.prefix_rules, quotas.is_used_by_kubernetes) = (None, false);
+        quotas.prefixes.iter_mut().for_each(|usage| usage.prefix = None);
+        quotas.flawed_rules.iter_mut().for_each(|flaw| flaw.rule = None);
         for watcher in &mut self.watchers.slowest {
             watcher.range.clear();
         }
@@ -130,10 +122,9 @@ pub struct Problem {
     pub is_critical: bool,
     /// The whole message, with the remedy if there is one.
     pub text: String,
-    /// The parts of `text`. Releases before 0.5.0 do not send them.
-    pub parts: Option<ProblemParts>,
-    /// A stable label, such as `slow_disk`. Release 0.2.0 does not send it.
-    #[serde(default)]
+    /// The parts of `text`.
+    pub parts: ProblemParts,
+    /// A stable label, such as `slow_disk`.
     pub kind: String,
     /// The member at fault, if the problem is not the whole cluster's.
     pub member_id: Option<String>,
@@ -168,7 +159,7 @@ pub struct Member {
     /// counts as a learner.
     pub role: String,
     pub is_connected: bool,
-    /// Why the reporting member is not connected to it. Releases before 0.4.0 do not send it.
+    /// Why the reporting member is not connected to it.
     pub dial_error: Option<String>,
     pub version: Option<String>,
     pub applied_index: Option<u64>,
@@ -190,26 +181,17 @@ pub struct Member {
     pub clock_offset_ms: Option<i64>,
     /// The earliest expiry among its certificates and CAs.
     pub certificate_expiry_ms: Option<u64>,
-    /// Whether it has just stepped down because large messages between it and a quorum were lost. Releases
-    /// before 0.5.0 do not send it.
-    #[serde(default)]
+    /// Whether it has just stepped down because large messages between it and a quorum were lost.
     pub cannot_send_entries: bool,
-    /// The ids of the members whose links have just delayed its entries. Releases before 0.5.0 do not send
-    /// it.
-    #[serde(default)]
+    /// The ids of the members whose links have just delayed its entries.
     pub narrow_links: Vec<String>,
-    /// The ids of the members that its forwarded writes have just failed to reach. Releases before 0.5.0 do
-    /// not send it.
-    #[serde(default)]
+    /// The ids of the members that its forwarded writes have just failed to reach.
     pub cannot_forward_to: Vec<String>,
-    /// Its `--leader-priority`. Releases before 0.5.0 do not send it.
-    #[serde(default)]
+    /// Its `--leader-priority`.
     pub leader_priority: u8,
-    /// Whether it runs with `--witness`. Releases before 0.5.0 do not send it.
-    #[serde(default)]
+    /// Whether it runs with `--witness`.
     pub is_witness: bool,
-    /// Whether it runs with `--replica`, which a voter can too. Releases before 0.6.0 do not send it.
-    #[serde(default)]
+    /// Whether it runs with `--replica`, which a voter can too.
     pub has_replica_flag: bool,
 }
 
@@ -278,9 +260,7 @@ pub struct Certificate {
     pub flag: String,
     pub subject: String,
     pub expiry_ms: u64,
-    /// The SHA-256 of each certificate that the member has loaded from that file. Releases before 0.8.0 do
-    /// not send it.
-    #[serde(default)]
+    /// The SHA-256 of each certificate that the member has loaded from that file.
     pub fingerprints: Vec<String>,
 }
 
@@ -334,11 +314,9 @@ pub struct Database {
     pub in_use_bytes: u64,
     pub allocated_bytes: u64,
     pub quota_bytes: Option<u64>,
-    /// Missing in the report of release 0.2.0.
-    pub disk_bytes: Option<u64>,
+    pub disk_bytes: u64,
     /// The id of the key that encrypts new data.
     pub encryption_key: Option<String>,
-    #[serde(default)]
     pub is_converting: bool,
 }
 
@@ -354,7 +332,6 @@ pub struct Quotas {
     pub prefix_rules: Option<String>,
     /// The fullest first.
     pub prefixes: Vec<PrefixQuota>,
-    #[serde(default)]
     pub flawed_rules: Vec<FlawedRule>,
 }
 
@@ -399,7 +376,6 @@ pub struct Archive {
     pub gaps: u64,
     pub error: Option<String>,
     /// The errors of listings, bases and deletions that keep failing.
-    #[serde(default)]
     pub upkeep_errors: Vec<String>,
 }
 

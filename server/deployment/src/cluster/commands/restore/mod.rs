@@ -189,7 +189,7 @@ fn can_resume(
 /// Returns the record of a restore that starts from the beginning.
 ///
 /// The superseded recovery may have left old data on some machines and new data on others. The new record
-/// inherits that state, for the commands of release 0.8.0.
+/// inherits that state.
 fn new_record(restore: Restore, superseded_record: Option<&Record>) -> Record {
     Record {
         restore: Some(restore),

@@ -106,12 +106,6 @@ pub(super) fn await_files(cluster: &Cluster) -> anyhow::Result<Vec<Report>> {
 /// help.
 fn unloaded_file(member: &DesiredMember, report: &Report) -> anyhow::Result<Option<&'static str>> {
     let name = &member.name;
-    if report.client_certificates.is_none() {
-        bail!(
-            "{name} runs Kelson {}, which does not report its certificates. First run 'kelson cluster upgrade'",
-            report.version
-        );
-    }
     // A member that has just started has not looked at its files yet.
     if report.certificates.is_empty() {
         let (_, first_file) = FILES[0];
@@ -155,11 +149,7 @@ pub(super) fn former_clients(
         }
     }
     for report in reports {
-        if report
-            .client_certificates
-            .as_ref()
-            .is_some_and(|table| !table.is_complete)
-        {
+        if !report.client_certificates.is_complete {
             lines.push(format!(
                 "{} has had more clients than it can list, so others may use the old CA.",
                 report.name

@@ -7,6 +7,7 @@ mod example;
 mod model;
 mod operator;
 
+use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -17,7 +18,9 @@ use super::{decide, preconditions};
 use crate::cluster::forecast::Forecast;
 use crate::cluster::plan;
 use crate::cluster::world::Role::{Replica, Voter, Witness};
-use crate::cluster::world::{Goal, Intent, Next, Reach, Restarts, Role, RunState, Step, THE_BINARY, World};
+use crate::cluster::world::{
+    Condition, Goal, Intent, Next, Reach, Restarts, Role, RunState, Step, THE_BINARY, World,
+};
 use crate::setup::trust_log::Change;
 
 const APPLY: Command = Command::Apply(Restarts::StoppedOrChanged);
@@ -672,7 +675,7 @@ fn the_plan_names_a_change_of_the_release() {
         world.binary_version = Some(version.to_owned());
         for (index, machine) in world.machines.iter_mut().enumerate() {
             if let Reach::Reachable(host) = &mut machine.reach {
-                host.view.as_mut().unwrap().version = "0.9.0".to_owned();
+                host.view.as_mut().unwrap().version = "7.9.0".to_owned();
                 host.needs_upload = index < recipients;
                 host.outdated
                     .extend(host.needs_upload.then(|| THE_BINARY.to_owned()));
@@ -680,9 +683,62 @@ fn the_plan_names_a_change_of_the_release() {
         }
         plan::text(&world, &Forecast::of(&world, &Goal::default(), &run_state)).join("\n")
     };
-    assert!(text("0.8.0", 3).contains("Upload Kelson 0.8.0 to m0") && text("0.8.0", 3).contains("DOWNGRADE"));
-    assert!(text("0.10.0", 3).contains("That is an upgrade") && text("0.10.0", 1).contains("both releases"));
-    assert!(!text("0.9.0", 1).contains("members run") && !text("0.10.0", 0).contains("members run"));
+    assert!(text("7.8.0", 3).contains("Upload Kelson 7.8.0 to m0") && text("7.8.0", 3).contains("DOWNGRADE"));
+    assert!(text("7.10.0", 3).contains("That is an upgrade") && text("7.10.0", 1).contains("both releases"));
+    assert!(!text("7.9.0", 1).contains("members run") && !text("7.10.0", 0).contains("members run"));
+}
+
+#[test]
+fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
+    let model = running(&[Voter; 3]).model;
+    // A `!` marks a member that runs and does not serve, and an empty version one that is stopped.
+    let refusal = |versions: [&str; 3], binary: &str| {
+        let run_state = RunState::default();
+        let mut world = model.observe(&[0, 1, 2].map(|index| (index, Intent::Keep)), &run_state);
+        world.binary_version = Some(binary.to_owned());
+        for (machine, marked) in world.machines.iter_mut().zip(versions) {
+            let (Reach::Reachable(host), version) = (&mut machine.reach, marked.trim_end_matches('!')) else {
+                unreachable!("all machines are reachable");
+            };
+            host.outdated
+                .extend((version != binary).then(|| THE_BINARY.to_owned()));
+            host.view.as_mut().unwrap().version = version.to_owned();
+            if version.is_empty() {
+                (host.condition, host.view) = (Condition::Stopped, None);
+                continue;
+            }
+            if marked != version {
+                host.condition = Condition::NotServing("it has no leader".to_owned());
+            }
+            world
+                .running_versions
+                .insert(machine.name.clone(), version.to_owned());
+        }
+        match decide(&world, &Goal::default(), &run_state) {
+            Next::Refuse(text) => text,
+            _ => String::new(),
+        }
+    };
+    let (previous, this) = (PREVIOUS_RELEASE, KELSON_VERSION);
+    for (versions, binary, expected) in [
+        (["0.9.0"; 3], this, "m0 runs Kelson 0.9.0"),
+        ([previous, previous, "0.9.0"], this, "m2 runs Kelson 0.9.0"),
+        (["7.1.0"; 3], "7.3.0", "cannot share a cluster with 7.3.0"),
+        (["7.3.0"; 3], "7.1.0", "cannot share a cluster with 7.1.0"),
+        ([previous; 3], "0.9.0", "would install Kelson 0.9.0"),
+    ] {
+        let found = refusal(versions, binary);
+        assert!(found.contains(expected), "{versions:?} {binary}: {found}");
+    }
+    for (versions, binary) in [
+        ([previous; 3], this),
+        ([this, previous, previous], this),
+        ([this; 3], previous),
+        ([this, this, "0.9.0!"], this),
+        ([""; 3], this),
+    ] {
+        assert_eq!(refusal(versions, binary), "", "{versions:?} {binary}");
+    }
 }
 
 #[test]

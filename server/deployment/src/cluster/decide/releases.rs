@@ -1,0 +1,50 @@
+//! Refuses a run that would put releases into one cluster that are not adjacent. The newer member would
+//! refuse the older ones, and the next restart would cost the quorum.
+
+use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old, skips_a_release};
+
+use super::situation::Situation;
+use crate::cluster::world::THE_BINARY;
+
+/// Returns why the releases rule the run out, if they do.
+pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
+    let world = situation.world;
+    // A recovery stops all members before it starts one.
+    if situation.goal.recovery.is_some() {
+        return None;
+    }
+    let installs = world
+        .hosts()
+        .any(|host| host.outdated.iter().any(|item| item == THE_BINARY));
+    let binary = world.binary_version.as_deref().filter(|_| installs);
+    if let Some(binary) = binary.filter(|binary| is_too_old(binary)) {
+        return Some(format!(
+            "this would install Kelson {binary}, but the commands of {KELSON_VERSION} manage only {PREVIOUS_RELEASE} and \
+             later. Run the command with the binary of {binary} itself. See docs/upgrades.md"
+        ));
+    }
+    // A quorum that serves without such a member has already refused it, and the run may repair it.
+    let is_cut_off = |version: &str| {
+        world
+            .serving_views()
+            .any(|view| skips_a_release(&view.version, version))
+    };
+    let mut members = world
+        .running_versions
+        .iter()
+        .filter(|(_, version)| !is_cut_off(version));
+    members.find_map(|(name, version)| {
+        let (other, remedy) = match binary {
+            _ if is_too_old(version) => (
+                KELSON_VERSION,
+                format!("First run 'kelson cluster upgrade' with the binary of {PREVIOUS_RELEASE}"),
+            ),
+            Some(binary) if skips_a_release(binary, version) => (binary, "Change all members by one release at a time".to_owned()),
+            _ => return None,
+        };
+        Some(format!(
+            "{name} runs Kelson {version}, which cannot share a cluster with {other}. {remedy}. To skip releases in an \
+             upgrade, stop all members, and run this command again. See docs/upgrades.md"
+        ))
+    })
+}
