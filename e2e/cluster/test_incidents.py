@@ -191,7 +191,7 @@ def test_a_removed_member_of_the_last_release_stays_stopped(lab):
 
 
 def check_that_only_a_removal_stops(lab: Lab, binary: Path) -> None:
-    """m2 and m3 run `binary`. The unit of m3 lacks `RestartPreventExitStatus=`, as that of release 0.8.0 does."""
+    """m2 and m3 run `binary`. The unit of m3 lacks `RestartPreventExitStatus=`, as an operator's own may."""
     site = Site(lab, 3, 3)
     m1, m2, m3 = site.hosts
     install_by_hand(m2, binary)

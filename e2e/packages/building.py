@@ -12,7 +12,7 @@ from e2e.lab import tools
 
 # The files in which the packages of releases differ for these tests: the path in the package, and the source in the repository.
 PACKAGING = {
-    **{f"DEBIAN/{script}": f"deploy/debian/{script}" for script in ("preinst", "postinst", "prerm", "postrm")},
+    **{f"DEBIAN/{script}": f"deploy/debian/{script}" for script in ("postinst", "prerm", "postrm")},
     "etc/needrestart/conf.d/kelson.conf": "deploy/debian/needrestart.conf",
     "lib/systemd/system/kelson.service": "deploy/systemd/kelson.service",
     "usr/bin/kelson-move": "deploy/systemd/kelson-move",
@@ -46,7 +46,7 @@ def package_under_test() -> Path:
 
 @cache
 def package_of_release(version: str, binary: Path | None = None) -> Path:
-    """Returns a package with the version, the scripts, the unit and the configuration of a release since 0.6.0.
+    """Returns a package with the version, the scripts, the unit and the configuration of a release.
 
     Its server is `binary`, or else the binary under test.
     """
@@ -59,10 +59,7 @@ def package_of_release(version: str, binary: Path | None = None) -> Path:
     tree, package = directory / "tree", directory / f"kelson_{version}.deb"
     subprocess.run(["dpkg-deb", "--raw-extract", package_under_test(), tree], check=True)
     for path, source in PACKAGING.items():
-        if source in listing.stdout.splitlines():
-            (tree / path).write_bytes(subprocess.check_output([*git, "show", f"{commit}:{source}"]))
-        else:
-            (tree / path).unlink()
+        (tree / path).write_bytes(subprocess.check_output([*git, "show", f"{commit}:{source}"]))
     if binary:
         shutil.copyfile(binary, tree / "usr/bin/kelson")
     control = tree / "DEBIAN/control"

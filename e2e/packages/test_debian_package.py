@@ -11,19 +11,11 @@ from e2e.packages.building import package_of_release, package_under_test, releas
 pytestmark = pytest.mark.release
 
 CONFIGURATION = "find /etc/kelson -type f -printf '%p %u:%g %m\\n' | sort; grep -rn '' /etc/kelson | sort"
-UPGRADE_DROP_INS = "find /run/systemd/system -path '*/kelson.service.d/*'"
 EDITS = {
     "unedited": ":",
     "edited": "echo 'name: edited' >> /etc/kelson/kelson.yaml; echo ETCD_QUOTA_BACKEND_BYTES=123456789 >> /etc/kelson/kelson.env",
     "deleted": "rm /etc/kelson/kelson.yaml; echo ETCD_NAME=edited > /etc/kelson/kelson.env",
 }
-# A process of release 0.8 exits with 0 after SIGTERM. This wrapper gives the server that behavior, so the tests need no build of that release.
-EXITS_WITH_ZERO = """#!/bin/sh
-trap 'kill $!; wait; exit 0' TERM
-/usr/bin/kelson &
-wait
-"""
-WRAPPED = "[Service]\nNotifyAccess=all\nExecStart=\nExecStart=/opt/old-kelson\nRestartSec=100ms\n"
 
 
 @pytest.fixture
@@ -103,44 +95,6 @@ def test_an_upgrade_and_a_rollback_restart_nothing_and_keep_the_configuration(ho
         pid = host.member_pid()
         dpkg.install(host, package)
         assert (host.member_pid(), host.unit_property("UnitFileState"), host.unit_property("NeedDaemonReload")) == (pid, "enabled", "no")
-        assert host.run(UPGRADE_DROP_INS) == ""
         host.run("systemctl restart kelson")
         assert (host.run(CONFIGURATION), identity_and_quota(host)) == before
         assert has_greeting(host)
-
-
-def test_a_process_of_release_0_8_keeps_its_restarts_until_the_next_start(host):
-    dpkg.install(host, package_of_release("0.8.0"))
-    host.write("/opt/old-kelson", EXITS_WITH_ZERO, 0o755)
-    host.write("/etc/systemd/system/kelson.service.d/old.conf", WRAPPED)
-    # The package's command must not keep systemd from running a later one of the operator.
-    host.write("/etc/systemd/system/kelson.service.d/zzzz.conf", "[Service]\nExecStartPre=+/bin/sh -c 'echo start >> /run/starts'\n")
-    start_and_write(host)
-
-    # The new unit is in force from the unpacking on.
-    dpkg.install(host, package_under_test(), "--unpack")
-    assert host.unit_property("RestartPreventExitStatus") == ""
-    host.run("dpkg --configure kelson")
-    pid = host.member_pid()
-    host.signal_member("TERM")
-    eventually("the end of the old process", lambda: host.member_pid() != pid)
-    eventually("the next state", lambda: host.unit_property("SubState") in ("running", "dead", "failed"))
-    assert host.unit_property("SubState") == "running"
-    assert has_greeting(host)
-    assert host.run("cat /run/starts") == "start\nstart\n"
-    assert host.run(UPGRADE_DROP_INS) == ""
-
-    # From now on, an exit with 0 means that the member was removed from its cluster.
-    host.signal_member("TERM")
-    eventually("the member to stay stopped", lambda: host.unit_property("SubState") == "dead")
-    assert host.run("cat /run/starts") == "start\nstart\n"
-
-
-@pytest.mark.parametrize(("version", "own_unit"), [("0.8.0", "/etc"), ("0.8.0", "/run"), ("0.8.0", "/usr/local/lib"), ("0.9.0", None)])
-def test_the_restart_rule_stays_for_a_later_release_and_for_the_operators_own_unit(host, version, own_unit):
-    dpkg.install(host, package_of_release(version))
-    if own_unit:
-        host.write(f"{own_unit}/systemd/system/kelson.service", (ROOT / "deploy/systemd/kelson.service").read_text())
-    dpkg.install(host, package_under_test())
-    assert host.run(UPGRADE_DROP_INS) == ""
-    assert host.unit_property("RestartPreventExitStatus") == "0"

@@ -94,20 +94,14 @@ async fn the_backups_of_another_history_are_kept() {
     }
 }
 
-/// Release 0.2.0 writes the same files, but no list of them.
 #[tokio::test]
-async fn unlisted_backups_are_taken_over_only_if_they_lead_up_to_the_data() {
+async fn backups_that_the_data_directory_does_not_list_are_kept() {
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster(scratch.path(), "m");
-    let unlist = || shell(scratch.path(), "rm m0/member/backups.json");
     run_with_backups(&mut member, "original", 2).await;
-    unlist();
-    shell(scratch.path(), "cp -a m0 copy");
-    assert_eq!(run_with_backups(&mut member, "upgraded", 2).await, 0);
-    assert_kept(&member, &[]);
 
     // Both directories pass the backups' term, index and revision before the schedule sees them.
-    for change in ["rm -r m0; mv copy m0", "rm -r m0"] {
+    for change in ["rm m0/member/backups.json", "rm -r m0"] {
         let kept = backups(&member);
         shell(scratch.path(), change);
         for _ in 0..5 {

@@ -66,7 +66,7 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
 
     let mut control = Tree::new(binary.modified);
     control.file("control", 0o644, control_file(binary, data.len())?);
-    for script in ["preinst", "postinst", "prerm", "postrm"] {
+    for script in ["postinst", "prerm", "postrm"] {
         control.file(script, 0o755, source(&format!("deploy/debian/{script}"))?);
     }
 

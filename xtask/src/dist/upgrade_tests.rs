@@ -50,11 +50,9 @@ fn upgrades() -> Vec<(String, TempDir)> {
             release::commit_of(&workspace(), version).unwrap(),
             "deploy docs LICENSE CHANGELOG.md",
         );
-        // Older releases lack some of the files that are packaged.
+        // The notices of the crates are generated.
         format!(
-            "mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}
-             touch {name}/{CRATE_NOTICES} {name}/deploy/systemd/kelson-move {name}/deploy/debian/needrestart.conf
-             test -e {name}/deploy/debian/preinst || echo '#!/bin/sh' > {name}/deploy/debian/preinst"
+            "mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}; touch {name}/{CRATE_NOTICES}"
         )
     };
     let target = match std::env::var("KELSON_UPGRADE_TO") {
@@ -80,17 +78,6 @@ fn package(scratch: &Path, name: &str, version: &str) {
         deb::build(&sources, &binary).unwrap(),
     )
     .unwrap();
-    // Releases up to 0.5.0 ship the configuration as conffiles. Their scripts leave it alone, and would act
-    // outside dpkg's --root.
-    let script = fs::read_to_string(sources.join("deploy/debian/postinst")).unwrap();
-    if !script.contains("/usr/share/kelson") {
-        let repack = format!(
-            "dpkg-deb --raw-extract {name}.deb tree; mv tree/usr/share/kelson/* tree/etc/kelson; rm tree/DEBIAN/p*
-             printf '/etc/kelson/kelson.%s\\n' env yaml > tree/DEBIAN/conffiles
-             dpkg-deb -Znone --build tree {name}.deb; rm -r tree"
-        );
-        shell(scratch, &repack);
-    }
 }
 
 /// Creates an empty system in `root`. The service's user appears to exist, so that no script adds it to this

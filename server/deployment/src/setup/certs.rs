@@ -224,7 +224,7 @@ fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
         }
     }
     issuance_record.write(&mut directory, client_ca)?;
-    scripts::plan_update(&mut directory);
+    scripts::warn_of_unchecked(&directory);
     directory.commit()?;
     Ok(writeln!(
         output,
@@ -264,7 +264,7 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     check_client(name).map_err(syntax_error)?;
     let mut directory = open_for_change(arguments)?;
     let revocation = revocation::revoke(&mut directory, name)?;
-    scripts::plan_update(&mut directory);
+    scripts::warn_of_unchecked(&directory);
     directory.commit()?;
     let quoted_path = printable(&shell_word(&arguments.operands[0]));
     if let Some(until) = revocation.incomplete_until {
@@ -308,7 +308,7 @@ fn member(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
         return Err(anyhow!("{} exists; choose another name", directory.show(name)).into());
     }
     let model = members::add(&mut directory, &member, &[])?;
-    scripts::plan_update(&mut directory);
+    scripts::warn_of_unchecked(&directory);
     directory.commit()?;
     Ok(write!(
         output,

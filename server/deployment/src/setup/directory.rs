@@ -251,12 +251,11 @@ impl Directory {
         self.plan(path, contents.into(), Kind::Create { mode: 0o700 });
     }
 
-    /// Plans new contents for a certificate, a script, a file of settings or a copy of a bucket's
+    /// Plans new contents for a certificate, a file of settings or a copy of a bucket's
     /// credentials. The file keeps its mode and its owner.
     pub(crate) fn replace(&mut self, path: &str, contents: String) {
         assert!(
-            [".crt", ".env", ".json"].iter().any(|end| path.ends_with(end))
-                || ["push", "start"].contains(&path),
+            [".crt", ".env", ".json"].iter().any(|end| path.ends_with(end)),
             "{path} may hold a key"
         );
         if self

@@ -206,7 +206,7 @@ fn set_archive(mut directory: Directory, archive: Archive) -> anyhow::Result<()>
     for variable in &changed_variables {
         trust_log::record(&mut directory, Change::Set { variable })?;
     }
-    scripts::plan_update(&mut directory);
+    scripts::warn_of_unchecked(&directory);
     directory.commit()
 }
 

@@ -246,7 +246,7 @@ fn enter(
     )?;
 
     let mut lists = ClusterEnv::read(directory)?;
-    // A `push` from the manual of release 0.6.0 would pass the brackets of an IPv6 address to ssh.
+    // ssh takes an IPv6 address without its brackets.
     let address = member.address.to_string().replace(['[', ']'], "");
     lists.members.retain(|(listed, _)| listed != name);
     lists.members.push((name.clone(), address));

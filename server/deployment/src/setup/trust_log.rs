@@ -4,8 +4,7 @@
 //! shows that the directory is an outdated copy. Edits by hand are not logged, so a checkout that is never
 //! committed back stays usable.
 //!
-//! Lines are only appended. Release 0.8.0 refuses a directory that lacks any line of a machine, whatever the
-//! line says. No line has a secret.
+//! Lines are only appended.   No line has a secret.
 
 use std::collections::BTreeSet;
 use std::fmt;

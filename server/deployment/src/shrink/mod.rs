@@ -86,7 +86,7 @@ fn shrink(options: &Options) -> Result<(), CommandError> {
     options.release.check_restore()?;
     let started_at = Instant::now();
     if let Some(staying_members) = options.release.rolling_update(&options.peer_urls) {
-        rollout::wait_until_safe(&staying_members, &options.access, options.timeout)?;
+        rollout::wait_until_safe(&staying_members, options.timeout)?;
     }
     let are_hosts_absent = || options.peer_urls.iter().all(is_absent);
     // Since when the cluster has listed none of the members.

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
 use futures::future::join_all;
 use http::Request;
 
@@ -30,21 +29,7 @@ pub(super) enum Pod {
 
 /// Probes the metrics listeners at `urls` concurrently, and returns the results in the same order.
 pub(super) fn probe(urls: &[Url]) -> anyhow::Result<Vec<Pod>> {
-    probe_with(&Access::default(), urls)
-}
-
-/// Probes the client listeners on the hosts of `urls`, at the scheme and port of the first endpoint of
-/// `access`.
-pub(super) fn probe_as_client(access: &Access, urls: &[Url]) -> anyhow::Result<Vec<Pod>> {
-    let endpoint = access.endpoints.first().context("there is no endpoint")?;
-    let on_host = |url: &Url| {
-        Url::parse(&endpoint.as_str().replacen(endpoint.host(), url.host(), 1)).map_err(anyhow::Error::msg)
-    };
-    probe_with(access, &urls.iter().map(on_host).collect::<Result<Vec<_>, _>>()?)
-}
-
-fn probe_with(access: &Access, urls: &[Url]) -> anyhow::Result<Vec<Pod>> {
-    let dialer = Dialer::for_http(access).map_err(anyhow::Error::msg)?;
+    let dialer = Dialer::for_http(&Access::default()).map_err(anyhow::Error::msg)?;
     Ok(Runtime::new()
         .map_err(anyhow::Error::msg)?
         .block_on(join_all(urls.iter().map(|url| probe_one(&dialer, url)))))

@@ -11,9 +11,8 @@ use anyhow::anyhow;
 use tokio::time::Instant;
 
 use super::RETRY_PAUSE;
-use super::pods::{Pod, probe, probe_as_client};
+use super::pods::{Pod, probe};
 use kelson_commands::common::output::{CommandError, print};
-use kelson_member::api::client::Access;
 use kelson_member::config::urls::Url;
 
 /// Consecutive rounds of probes that must allow the update while a pod is not ready. During an election no
@@ -26,16 +25,11 @@ const ROUNDS_TO_CONFIRM: u32 = 3;
     clippy::disallowed_methods,
     reason = "the command has no runtime between its calls"
 )]
-pub(super) fn wait_until_safe(urls: &[Url], access: &Access, timeout: Duration) -> Result<(), CommandError> {
+pub(super) fn wait_until_safe(urls: &[Url], timeout: Duration) -> Result<(), CommandError> {
     let started_at = Instant::now();
     let mut safe_rounds = 0;
     loop {
-        let mut pods = probe(urls)?;
-        // The NetworkPolicy of 0.3.0's chart can keep the hook from the metrics port.
-        if pods.iter().all(|pod| *pod == Pod::Down) {
-            // Without usable certificates the first result stands, because this upgrade may repair them.
-            pods = probe_as_client(access, urls).unwrap_or(pods);
-        }
+        let pods = probe(urls)?;
         let blocking_ordinals = missing_for_quorum(&pods);
         safe_rounds = if blocking_ordinals.is_empty() {
             safe_rounds + 1

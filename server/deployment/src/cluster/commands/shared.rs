@@ -106,7 +106,7 @@ pub(super) fn connect_for_recovery(
     locations: Vec<MemberLocation>,
     task: impl Fn(&DesiredMember) -> (Intent, Scope),
 ) -> anyhow::Result<Cluster> {
-    scripts::plan_update(directory);
+    scripts::warn_of_unchecked(directory);
     // The peers must be collected before `plan_initial_cluster_update` drops former members from the
     // settings. Otherwise a member that was removed by hand would look unknown to the directory.
     let known_peers = desired::known_peers(directory, &locations)?;

@@ -72,24 +72,11 @@ has_unit() {
 }
 
 # A member that has learned of its removal exits with 0, and leaves this file. If several such members were started again, by systemd
-# or by a boot, they could form a second cluster. The drop-in covers the units of all releases.
+# or by a boot, they could form a second cluster. The drop-in also covers a unit that the operator has written.
 # A member with --self-add-instance obeys that file itself, and must start in order to join again.
 print_drop_in() {
   [ -n "$HAS_INSTANCE" ] || printf '[Unit]\nConditionPathExists=!%s\n\n' "$DATA_DIR/member/removed"
-  echo '[Service]'
-  case $(timeout 10 "$BINARY" --version 2> /dev/null < /dev/null) in
-    *"Kelson Version: 0."[1-8].*) print_rule_for_older_release ;;
-    *) echo RestartPreventExitStatus=0 ;;
-  esac
-}
-
-# Releases up to 0.8 also exit with 0 after a stray SIGTERM, so only the file shows their removal. A recent systemd skips the
-# unit's conditions when it restarts a service. An ExecCondition would also end the restarts after a failure to look up the user.
-print_rule_for_older_release() {
-  [ -n "$HAS_INSTANCE" ] || echo "ExecStopPost=-+/bin/sh -c 'test ! -e $DATA_DIR/member/removed || systemctl stop --no-block kelson'"
-  for FILE in "$UNITS/kelson.service" /usr/lib/systemd/system/kelson.service /lib/systemd/system/kelson.service; do
-    if grep -q -s -x RestartPreventExitStatus=0 "$FILE"; then echo RestartPreventExitStatus= && break; fi
-  done
+  printf '[Service]\nRestartPreventExitStatus=0\n'
 }
 
 # An existing file is kept, because the administrator may have edited it.

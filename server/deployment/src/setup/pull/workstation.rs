@@ -49,7 +49,7 @@ pub(super) fn plan(
         );
         scripts::create(directory);
     }
-    scripts::plan_update(directory);
+    scripts::warn_of_unchecked(directory);
     plan_lists(directory, addresses)?;
     let before = ClusterEnv::read(directory)?;
     if let Some(user) = login.ssh_user.as_ref().filter(|user| **user != before.ssh_user) {

@@ -57,19 +57,13 @@ pub(super) struct Catalog {
 
 impl Catalog {
     /// Reads the list in the directory `member`, whose store was at `revision` at startup, and which is in
-    /// `term`. If there is no list, `inherit` supplies the first entries.
-    pub(crate) fn open(
-        directory: Arc<Directory>,
-        member: PathBuf,
-        revision: u64,
-        term: u64,
-        inherit: impl FnOnce() -> Result<Vec<Entry>, Fault>,
-    ) -> Result<Self, Fault> {
+    /// `term`.
+    pub(crate) fn open(directory: Arc<Directory>, member: PathBuf, revision: u64, term: u64) -> Self {
         let (path, mut bytes) = (member.join(BACKUP_CATALOG), Vec::new());
         let read =
             std::fs::File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
         let mut entries = match read {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => inherit()?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => match read.and_then(|_| decode(&bytes, term)) {
                 Ok(entries) => entries,
                 Err(error) => {
@@ -87,7 +81,7 @@ impl Catalog {
             term,
         };
         catalog.save();
-        Ok(catalog)
+        catalog
     }
 
     /// Whether `backup` was taken from this data directory.
@@ -181,7 +175,7 @@ mod tests {
             member_id: 1,
             data: Vec::new(),
         });
-        Catalog::open(directory, path.to_owned(), revision, 1, || Ok(Vec::new())).unwrap()
+        Catalog::open(directory, path.to_owned(), revision, 1)
     }
 
     /// Takes a backup with a retention of 2, and returns the times of the remaining files.

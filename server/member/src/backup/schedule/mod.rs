@@ -7,7 +7,6 @@
 
 mod catalog;
 mod directory;
-mod inherit;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -25,7 +24,6 @@ use tracing::{info, warn};
 
 use self::catalog::{Catalog, Entry};
 use self::directory::{Backup, Directory};
-use self::inherit::{Progress, inherit};
 use super::file::SnapshotFile;
 use super::freshness::Freshness;
 use super::space::own_directories;
@@ -70,8 +68,9 @@ pub(crate) struct Schedule {
     directory: Arc<Directory>,
     /// The directory `member`, and how far its store was before this member served clients.
     member: PathBuf,
-    startup: Progress,
-    /// `None` until it could be opened.
+    /// The revision before any write of this member's clients.
+    startup_revision: u64,
+    /// `None` until it is first needed.
     catalog: Option<Arc<Mutex<Catalog>>>,
     /// The stale backup that this process has saved last, and the position of its data.
     stale: Option<(Backup, Option<LogPosition>)>,
@@ -100,7 +99,7 @@ impl Schedule {
             data: own_directories(config),
         });
         Some(Self {
-            startup: Progress::of(node.reader()),
+            startup_revision: node.reader().revision(),
             node,
             settings,
             recipients,
@@ -172,12 +171,8 @@ impl Schedule {
             return Ok(catalog.clone());
         }
         let (directory, member) = (self.directory.clone(), self.member.clone());
-        let (store, startup) = (self.node.reader().clone(), self.startup);
-        let term = self.node.status().term;
-        let catalog = blocking(move || {
-            let inherit = || inherit(&directory, &member, &store, startup);
-            Catalog::open(directory.clone(), member.clone(), startup.revision, term, inherit)
-        });
+        let (revision, term) = (self.startup_revision, self.node.status().term);
+        let catalog = blocking(move || Ok(Catalog::open(directory, member, revision, term)));
         let catalog = Arc::new(Mutex::new(catalog.await?));
         Ok(self.catalog.insert(catalog).clone())
     }
