@@ -9,20 +9,13 @@ use kelson_jepsen::cargo;
 /// Builds the server of the workspace at `root`, optimized and with its debug assertions, and returns its
 /// path.
 pub fn build(root: &Path) -> Result<PathBuf> {
-    // Up to release 0.7.0, the `dev` profile is the optimized one.
-    let manifest = std::fs::read_to_string(root.join("Cargo.toml")).context("Cargo.toml")?;
-    let (profile, directory) = if manifest.contains("[profile.optimized]") {
-        ("optimized", "optimized")
-    } else {
-        ("dev", "debug")
-    };
     let target = root.join("target");
     let mut cargo = cargo::command();
     cargo
         .current_dir(root)
-        .args(["build", "--locked", "--bin", "kelson", "--profile", profile]);
+        .args(["build", "--locked", "--bin", "kelson", "--profile", "optimized"]);
     succeed(cargo.arg("--target-dir").arg(&target))?;
-    Ok(target.join(directory).join("kelson"))
+    Ok(target.join("optimized/kelson"))
 }
 
 /// Runs `command`, and fails unless it exits with 0.

@@ -1,4 +1,4 @@
-//! The committed fixtures of release 0.1.0, unpacked into a scratch directory.
+//! The committed fixtures, unpacked into a scratch directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,9 +17,16 @@ pub const KILLED_REPORT: &str = include_str!("0.1.0/killed.txt");
 pub struct Fixtures(TempDir);
 
 impl Fixtures {
-    /// Unpacks the archive. Its files are sparse, so the preallocated WAL segments take no space.
+    /// Unpacks the single member of release 0.1.0. Its files are sparse, so the preallocated WAL segments
+    /// take no space.
     pub fn unpack() -> Self {
         Self::unpack_from(ARCHIVE)
+    }
+
+    /// Unpacks the archive `name` of `release`.
+    pub fn unpack_release(release: &str, name: &str) -> Self {
+        let root = env!("CARGO_MANIFEST_DIR");
+        Self::unpack_from(&format!("{root}/tests/released/{release}/{name}.tar.gz"))
     }
 
     /// Unpacks the gzipped tar file `archive`.

@@ -2,6 +2,7 @@
 //! `README.md` describes the fixtures.
 
 mod archive;
+mod clusters;
 mod encoded;
 mod fixtures;
 mod level_2;
@@ -12,6 +13,7 @@ mod recovery;
 mod report;
 mod since_0_3_0;
 mod v0_2_0;
+mod workstations;
 mod write;
 
 use std::path::Path;
