@@ -17,7 +17,8 @@ use crate::command::{Range, SortTarget};
 use crate::error::{Fault, Rejected};
 use crate::mvcc::index::IndexRoot;
 use crate::mvcc::range::{
-    Cursor, FOUND_BYTES, Newest, RangeRead, RangeResult, RangeSize, Reading, Records, SortLimits, Span,
+    Cursor, Earlier, FOUND_BYTES, Newest, RangeRead, RangeResult, RangeSize, Reading, Records, SortLimits,
+    Span,
 };
 use crate::revision::Revision;
 use crate::sys::{budget, parallel};
@@ -38,6 +39,8 @@ struct Query {
     shared: Arc<Shared>,
     range: Range,
     root: IndexRoot,
+    /// How an operation of a transaction sees `root`.
+    earlier: Option<Earlier>,
     /// The main revision that `root` shows, possibly only in part.
     present: u64,
     /// A compaction above this revision may remove records or history that the query needs.
@@ -67,6 +70,18 @@ impl RangeQuery {
     /// Binds `range` to `basis`. The caller has locked `state` and checked that the range's revision is
     /// readable.
     pub(super) fn new(shared: &Arc<Shared>, state: &State, basis: Basis, range: &Range, pins: bool) -> Self {
+        Self::seeing(None, shared, state, basis, range, pins)
+    }
+
+    /// Like [`RangeQuery::new`]. With `earlier`, `basis` describes its root as seen through that.
+    pub(super) fn seeing(
+        earlier: Option<Earlier>,
+        shared: &Arc<Shared>,
+        state: &State,
+        basis: Basis,
+        range: &Range,
+        pins: bool,
+    ) -> Self {
         let floor = named_revision(range).map_or(basis.complete, |named| named.min(basis.complete));
         Self(Arc::new(Query {
             shared: Arc::clone(shared),
@@ -77,6 +92,7 @@ impl RangeQuery {
                 ..range.clone()
             },
             root: basis.root,
+            earlier,
             present: basis.present,
             floor,
             pin: pins.then(|| shared.pins.pin(floor)),
@@ -86,7 +102,11 @@ impl RangeQuery {
 
     /// The number of keys in the range at the index root's revision: an estimate of the cost of a scan.
     pub fn keys(&self) -> u64 {
-        Span::of(&self.0.range.key, &self.0.range.range_end).count(&self.0.root)
+        let Query {
+            range, root, earlier, ..
+        } = &*self.0;
+        let in_root = || Span::of(&range.key, &range.range_end).count(root);
+        earlier.as_ref().map_or_else(in_root, Earlier::keys)
     }
 
     /// Whether the result is ordered by something other than the key, so that reading it needs scratch
@@ -98,9 +118,13 @@ impl RangeQuery {
     /// Returns the bytes of memory that [`RangeQuery::read_within`] needs for a sort by value, which reads
     /// every record of the range; `None` for any other order. At an older revision it is an estimate.
     pub fn value_sort_bytes(&self) -> Option<usize> {
-        let Query { range, root, .. } = &*self.0;
+        let Query {
+            range, root, earlier, ..
+        } = &*self.0;
         let sorts_values = range.sort_target == SortTarget::Value && !range.count_only;
-        let bytes = || Span::of(&range.key, &range.range_end).bytes(root) + self.keys() * FOUND_BYTES as u64;
+        let in_root = || Span::of(&range.key, &range.range_end).bytes(root);
+        let bytes =
+            || earlier.as_ref().map_or_else(in_root, Earlier::bytes) + self.keys() * FOUND_BYTES as u64;
         sorts_values.then(|| usize::try_from(bytes()).unwrap_or(usize::MAX))
     }
 
@@ -152,6 +176,7 @@ impl RangeQuery {
             present: query.present,
             records: &Unshared {
                 shared: &query.shared,
+                earlier: query.earlier.as_ref(),
                 loads_in_parallel: is_large_sort && budget::may_wait(),
             },
         };
@@ -226,6 +251,7 @@ pub(super) fn named_revision(range: &Range) -> Option<u64> {
 /// size.
 struct Unshared<'a> {
     shared: &'a Shared,
+    earlier: Option<&'a Earlier>,
     /// Whether a lookup of many records is split over several threads.
     loads_in_parallel: bool,
 }
@@ -296,5 +322,9 @@ impl Records for Unshared<'_> {
 
     fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64> {
         self.shared.count_change(from, to, span, changes_max)
+    }
+
+    fn earlier(&self) -> Option<&Earlier> {
+        self.earlier
     }
 }

@@ -9,6 +9,7 @@
 //! then loads the records that remain. `cursor` and `sorted` read large results in bounded memory.
 
 mod cursor;
+mod earlier;
 mod sorted;
 
 use std::cmp::Ordering;
@@ -19,10 +20,12 @@ use bytes::Bytes;
 
 pub(crate) use self::cursor::Cursor;
 pub use self::cursor::RangeSize;
+pub use self::earlier::{Earlier, Replaced};
 pub use self::sorted::SortLimits;
 use super::index::{IndexRoot, KeyMeta};
 use crate::command::{Range, SortOrder, SortTarget};
 use crate::error::Fault;
+use crate::instrument::work;
 use crate::key_value::KeyValue;
 use crate::revision::Revision;
 use crate::sys::budget;
@@ -79,6 +82,7 @@ impl<'a> Span<'a> {
 
     /// Whether the span selects `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
+        work::step();
         match self {
             Self::Key(only) => key == *only,
             Self::From(start, end) => key >= *start && end.is_none_or(|end| key < end),
@@ -181,6 +185,11 @@ pub trait Records {
     /// Returns by how much the number of live keys in `span` grew from main revision `from` to `to`. Returns
     /// `None` if that is unknown, or would take examining more than `changes_max` changes.
     fn count_change(&self, from: u64, to: u64, span: Span<'_>, changes_max: usize) -> Option<i64>;
+    /// Returns the state of the range's keys, if the read is an operation of a transaction that the index has
+    /// gone past.
+    fn earlier(&self) -> Option<&Earlier> {
+        None
+    }
 }
 
 /// The state as of one revision.
@@ -360,7 +369,8 @@ impl<R: Records> Reading<'_, R> {
     /// Number of keys alive at main revision `at`.
     fn count(&self, span: Span<'_>, at: u64, read: &mut RangeRead) -> Result<u64, Fault> {
         if at >= self.present {
-            return Ok(span.count(self.root));
+            let earlier = self.records.earlier();
+            return Ok(earlier.map_or_else(|| span.count(self.root), Earlier::keys));
         }
         let now = span.count(self.root);
         let changes_max = usize::try_from(now)
@@ -379,6 +389,35 @@ impl<R: Records> Reading<'_, R> {
             count += batch.len() as u64;
         }
         Ok(count)
+    }
+
+    /// Visits the entries of `span` as this read sees them, including those of deleted keys.
+    fn for_each(
+        &self,
+        span: Span<'_>,
+        backwards: bool,
+        mut visit: impl FnMut(&[u8], &KeyMeta) -> ControlFlow<()>,
+    ) {
+        let undone = match (self.records.earlier(), span) {
+            (None, _) => None,
+            (Some(Earlier::Undone { replaced, seen, .. }), _) => Some((replaced, *seen)),
+            (Some(Earlier::Only(Some(meta))), Span::Key(key)) => {
+                let _ = visit(key, meta);
+                return;
+            }
+            (Some(Earlier::Only(_)), _) => return,
+        };
+        let visit = |key: &[u8], meta: &KeyMeta| match undone {
+            None => visit(key, meta),
+            Some((replaced, seen)) => {
+                (replaced.undo(*meta, seen)).map_or(ControlFlow::Continue(()), |meta| visit(key, &meta))
+            }
+        };
+        if backwards {
+            span.for_each_rev(self.root, visit);
+        } else {
+            span.for_each(self.root, visit);
+        }
     }
 
     fn sort(&self, found: &mut [Found], range: &Range, read: &mut RangeRead) -> Result<(), Fault> {
@@ -583,11 +622,7 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
             }
             (_, span) => span,
         };
-        if self.backwards {
-            rest.for_each_rev(self.reading.root, visit);
-        } else {
-            rest.for_each(self.reading.root, visit);
-        }
+        self.reading.for_each(rest, self.backwards, visit);
         self.finished = last.is_none() || matches!(self.span, Span::Key(_));
         self.last = last;
         seen

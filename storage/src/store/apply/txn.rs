@@ -99,9 +99,13 @@ impl Applying<'_> {
             .expect("one decision per transaction on the path");
         let branch = compare::branch(txn, succeeded);
         // Each put makes one event. A vector that grew by doubling would have spare room, which the event
-        // ring would keep.
+        // ring would keep. Only nested transactions let it double, because each would otherwise move it.
         let puts = branch.iter().filter(|op| matches!(op, TxnOp::Put(_))).count();
-        self.events.reserve_exact(puts);
+        if self.events.is_empty() {
+            self.events.reserve_exact(puts);
+        } else {
+            self.events.reserve(puts);
+        }
         let mut responses = Vec::with_capacity(branch.len());
         for op in branch {
             responses.push(match op {

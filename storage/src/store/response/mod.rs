@@ -2,8 +2,8 @@
 //!
 //! These reads change no state and cannot cause a rejection, so they need not be the same on all members.
 //! Only the member whose client is waiting makes them. It reads small, cached results during apply. For any
-//! other result it *defers* the read: it saves the index as the operation saw it, and the request's handler
-//! reads from that later. A large response therefore does not delay the commands after it.
+//! other result it *defers* the read: it saves what the operation saw (`saved_keys.rs`), and the request's
+//! handler reads from that later. A large response therefore does not delay the commands after it.
 
 mod saved_keys;
 
@@ -18,7 +18,9 @@ use super::state::State;
 use super::{ReadError, Shared};
 use crate::command::{Command, Range};
 use crate::error::Fault;
+use crate::mvcc::index::KeyMeta;
 use crate::mvcc::range::{FOUND_BYTES, RangeResult, Span};
+use crate::revision::Revision;
 use crate::sys::budget;
 
 /// How apply reads the records of one command's response.
@@ -157,6 +159,16 @@ impl<'a> Responder<'a> {
         Ok(self.range(state, &range)?.kvs)
     }
 
+    /// Must be called before each change of a key. The change has `revision`, and replaces the entry `old`.
+    pub(crate) fn before_change(&mut self, state: &State, revision: Revision, old: Option<KeyMeta>) {
+        self.saved_keys.before_change(&state.index, revision, old);
+    }
+
+    /// Announces the deletion of a range of `keys` live keys.
+    pub(crate) fn before_deletion(&mut self, state: &State, keys: u64) {
+        self.saved_keys.before_deletion(&state.index, keys);
+    }
+
     /// Handles a range. Returns its result if it is read inline, and an empty one otherwise.
     pub(crate) fn range(&mut self, state: &State, range: &Range) -> Result<RangeResult, Fault> {
         let operation = self.operations;
@@ -196,28 +208,37 @@ impl<'a> Responder<'a> {
         if self.deferred.is_empty() {
             return applied;
         }
-        let root_of = self.saved_keys.into_roots();
+        let view_of = self.saved_keys.finish(&state.index);
         let reads = self.deferred.into_iter().map(|(operation, range, moment)| {
-            let basis = match moment {
+            let (basis, earlier) = match moment {
                 Some(Moment {
                     keys,
                     present,
                     complete,
-                }) => Basis {
-                    root: root_of(keys),
-                    present,
-                    complete,
-                },
+                }) => {
+                    let (root, earlier) = view_of(keys);
+                    (
+                        Basis {
+                            root,
+                            present,
+                            complete,
+                        },
+                        Some(earlier),
+                    )
+                }
                 // The range names a revision, so it uses the index as it is after the command. Counting the
                 // keys at a past revision starts from the count in the root, and undoes the changes of whole
                 // revisions. A root from the middle of a transaction would give a wrong count.
-                None => Basis {
-                    root: state.index.root(),
-                    present: state.revision,
-                    complete: state.revision,
-                },
+                None => {
+                    let basis = Basis {
+                        root: state.index.root(),
+                        present: state.revision,
+                        complete: state.revision,
+                    };
+                    (basis, None)
+                }
             };
-            let query = RangeQuery::new(self.shared, state, basis, &range, true);
+            let query = RangeQuery::seeing(earlier, self.shared, state, basis, &range, true);
             (operation, query)
         });
         Applied::Deferred(Box::new(DeferredResponse {

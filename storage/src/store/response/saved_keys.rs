@@ -1,84 +1,122 @@
 //! [`SavedKeys`]: keeps the index entries that the deferred reads of one command must see.
 //!
 //! A *deferred* read of a transaction runs after apply, but must see the keys as they were at its operation.
-//! Keeping a snapshot of the store's index (a *root*) would achieve that. But while a root is kept, the next
-//! write must copy every node on its path, which takes about 16 KB. A transaction that alternates between
-//! deferred reads and writes, as one with `prev_kv` does, would pay that for each operation. So only a read
-//! of many keys keeps the store's root:
+//! A snapshot of the index (a *root*) for each read would make each write in between copy its path, about
+//! 16 KB. A copy of each read's keys would take their size once for every read. So neither is kept:
 //!
-//! | the read | gets |
-//! |---|---|
-//! | a single key | one small index that all such reads of the command share |
-//! | a few keys, or a single key that an earlier read has seen in another state | a small index of its own |
-//! | many keys | the store's root |
+//! * A read of a single key keeps that key's entry, without the key.
+//! * Reads of ranges share a root that is taken after them. The entries that the writes in between have
+//!   replaced are recorded once, and the scan undoes those writes ([`Earlier`]).
+//!
+//! The time from the first such read to the root is a *period*. Most commands have at most one, which ends
+//! with the command. Each read and each write takes a constant amount of memory, whatever its keys.
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-
-use bytes::Bytes;
+use std::sync::{Arc, LazyLock};
 
 use crate::mvcc::index::{Index, IndexRoot, KeyMeta};
-use crate::mvcc::range::Span;
-use crate::sys::budget;
+use crate::mvcc::range::{Earlier, Replaced, Span};
+use crate::revision::Revision;
 
-/// Maximum number of live keys that are copied for one read. They fit into one leaf of the index.
-const COPIED_KEYS_MAX: u64 = 48;
+/// The number of new keys after which a period ends, because a scan must pass over those in its range. A
+/// lower number keeps more roots.
+const ADDED_KEYS_MAX: usize = if cfg!(test) { 16 } else { 256 };
 
-/// Maximum number of index entries that are scanned for such a copy, including those of deleted keys.
-const SCANNED_KEYS_MAX: usize = 256;
+/// The number of keys above which a deletion ends the period before it begins. Copying the leaves of that
+/// many neighbouring keys takes about as much memory as recording their entries.
+const DELETED_KEYS_MAX: u64 = if cfg!(test) { 16 } else { 256 };
 
-/// Where the keys of one read have been saved.
+/// The root for the reads that need none.
+static EMPTY_ROOT: LazyLock<IndexRoot> = LazyLock::new(IndexRoot::default);
+
+/// What one read has saved. It becomes an [`Earlier`] once its period has ended.
 pub(super) enum Saved {
-    Shared,
-    Own(IndexRoot),
+    Only(Option<KeyMeta>),
+    Undone {
+        period: usize,
+        seen: usize,
+        keys: u64,
+        bytes: u64,
+    },
 }
 
-/// The entries of the keys that single-key reads have seen. `None` stands for a key that did not exist.
+/// The periods of one command.
 #[derive(Default)]
-pub(super) struct SavedKeys(BTreeMap<Bytes, Option<KeyMeta>>);
+pub(super) struct SavedKeys {
+    ended: Vec<(IndexRoot, Arc<Replaced>)>,
+    open: Option<Period>,
+}
+
+#[derive(Default)]
+struct Period {
+    replaced: Replaced,
+    added_keys: usize,
+}
 
 impl SavedKeys {
     /// Saves what `index` now holds for `span`.
     pub(super) fn save(&mut self, index: &Index, span: Span<'_>) -> Saved {
         if let Span::Key(key) = span {
-            let live = index.get(key).filter(|meta| meta.live);
-            if *self.0.entry(Bytes::copy_from_slice(key)).or_insert(live) == live {
-                return Saved::Shared;
-            }
+            return Saved::Only(index.get(key).filter(|meta| meta.live));
         }
-        Saved::Own(copy_if_few(index.view(), span).unwrap_or_else(|| index.root()))
+        match span.count(index.view()) {
+            0 => Saved::Only(None),
+            keys => Saved::Undone {
+                period: self.ended.len(),
+                seen: self.open.get_or_insert_default().replaced.count(),
+                keys,
+                bytes: span.bytes(index.view()),
+            },
+        }
     }
 
-    /// Returns a function that gives each read the root that it must use.
-    pub(super) fn into_roots(self) -> impl Fn(Saved) -> IndexRoot {
-        let live = self.0.into_iter().filter_map(|(key, meta)| Some((key, meta?)));
-        let shared = Index::bulk_load(live);
+    /// Must be called before each change of `index`. The change has `revision`, and replaces the entry `old`.
+    pub(super) fn before_change(&mut self, index: &Index, revision: Revision, old: Option<KeyMeta>) {
+        match &mut self.open {
+            None => {}
+            Some(period) if period.added_keys == ADDED_KEYS_MAX => self.end_period(index),
+            Some(period) => {
+                period.added_keys += usize::from(old.is_none());
+                period.replaced.push(revision, old);
+            }
+        }
+    }
+
+    /// Announces the deletion of a range of `keys` live keys.
+    pub(super) fn before_deletion(&mut self, index: &Index, keys: u64) {
+        if keys > DELETED_KEYS_MAX {
+            self.end_period(index);
+        }
+    }
+
+    fn end_period(&mut self, index: &Index) {
+        if let Some(period) = self.open.take() {
+            self.ended.push((index.root(), Arc::new(period.replaced)));
+        }
+    }
+
+    /// Returns a function that gives each read its root and its view of that root. `index` is the one after
+    /// the command.
+    pub(super) fn finish(mut self, index: &Index) -> impl Fn(Saved) -> (IndexRoot, Earlier) + use<> {
+        self.end_period(index);
         move |saved| match saved {
-            Saved::Shared => shared.root(),
-            Saved::Own(root) => root,
+            Saved::Only(live) => (EMPTY_ROOT.clone(), Earlier::Only(live)),
+            Saved::Undone {
+                period,
+                seen,
+                keys,
+                bytes,
+            } => {
+                let (root, replaced) = self.ended[period].clone();
+                (
+                    root,
+                    Earlier::Undone {
+                        replaced,
+                        seen,
+                        keys,
+                        bytes,
+                    },
+                )
+            }
         }
     }
-}
-
-/// Returns an index with only the live keys of `span`, or `None` if there are many keys to copy or to scan.
-fn copy_if_few(root: &IndexRoot, span: Span<'_>) -> Option<IndexRoot> {
-    if span.count(root) > COPIED_KEYS_MAX {
-        return None;
-    }
-    let (mut live, mut scanned) = (Vec::new(), 0);
-    // The scan gets its own read budget. If the calling thread has a budget and it ran out, the scan would
-    // end early without this function noticing, and the copy would be incomplete.
-    let scan = budget::without_waiting(|| {
-        span.for_each(root, |key, meta| {
-            scanned += 1;
-            if meta.live {
-                live.push((Bytes::copy_from_slice(key), *meta));
-            }
-            match scanned {
-                ..=SCANNED_KEYS_MAX => ControlFlow::Continue(()),
-                _ => ControlFlow::Break(()),
-            }
-        });
-    });
-    (scan.is_ok() && scanned <= SCANNED_KEYS_MAX).then(|| Index::bulk_load(live).root())
 }

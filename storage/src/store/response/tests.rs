@@ -3,10 +3,10 @@
 use super::super::tests::{Fixture, put};
 use super::*;
 use crate::command::codec::encode_batch;
-use crate::command::{CommandId, DeleteRange, Proposal, Put, Txn, TxnOp};
+use crate::command::{CommandId, DeleteRange, Proposal, Put, SortOrder, SortTarget, Txn, TxnOp};
 use crate::error::Rejected;
 use crate::limits::COMPACTION_DEFERRALS_MAX;
-use crate::mvcc::range::SortLimits;
+use crate::mvcc::range::{RangeSize, SortLimits};
 use crate::revision::{LogPosition, Revision};
 use crate::store::ApplySink;
 use crate::store::outcome::Outcome;
@@ -199,6 +199,10 @@ fn deferred_reads_see_the_state_at_their_place_in_the_transaction() {
                 0..10 => TxnOp::Range(Range {
                     key: key(first),
                     range_end,
+                    limit: [0, 0, 1, 5][random.place(4)],
+                    sort_order: [SortOrder::None, SortOrder::Descend][random.place(2)],
+                    sort_target: [SortTarget::Key, SortTarget::Mod, SortTarget::Value][random.place(3)],
+                    keys_only: random.chance(1, 4),
                     ..Range::default()
                 }),
                 _ => TxnOp::Put(put_of(first, round * 1000 + number)),
@@ -213,5 +217,14 @@ fn deferred_reads_see_the_state_at_their_place_in_the_transaction() {
             deferred.read_within(usize::MAX).unwrap() == Some(expected),
             "round {round}"
         );
+        for (_, query) in &deferred.reads {
+            let whole = query.read_within(&mut { usize::MAX }).unwrap().unwrap();
+            assert_eq!(query.keys(), whole.count);
+            assert_eq!(query.measure(1 << 20).unwrap(), RangeSize::of(&whole));
+            let mut cursor = query.cursor();
+            let batches = std::iter::repeat_with(|| cursor.next_batch(1000, SortLimits::new(1000, 1 << 20)));
+            let streamed = batches.map(Result::unwrap).take_while(|batch| !batch.is_empty());
+            assert!(streamed.flatten().eq(whole.kvs), "round {round}: {query:?}");
+        }
     }
 }
