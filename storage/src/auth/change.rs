@@ -1,6 +1,6 @@
 //! Applies an [`AuthChange`], with etcd's rules and in etcd's order of errors.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use super::{Auth, AuthChange, NAME_BYTES_MAX, Permission, ROOT, Role, STATE_BYTES_MAX, Secret, User};
 use crate::error::{Denied, Rejected};
@@ -9,6 +9,13 @@ impl Auth {
     /// Returns the state after `change`. It does not check who asks for it.
     pub fn with(&self, change: AuthChange) -> Result<Self, Rejected> {
         let mut next = self.editable();
+        // Granting a permission is not among these, because it can narrow the access to an existing range.
+        if !matches!(
+            change,
+            AuthChange::UserAdd { .. } | AuthChange::RoleAdd { .. } | AuthChange::UserGrantRole { .. }
+        ) {
+            next.grants = Arc::default();
+        }
         if next.change(change)? {
             next.revision += 1;
         }
@@ -44,10 +51,11 @@ impl Auth {
         self.retired_token_keys.clear();
     }
 
-    /// Returns a copy without the stored form, which a change outdates.
+    /// Returns a copy without the stored form and the merged roles, which a change outdates.
     fn editable(&self) -> Self {
         Self {
             encoded: OnceLock::new(),
+            unions: Arc::default(),
             ..self.clone()
         }
     }

@@ -1,13 +1,13 @@
 //! Permission decisions. They are pure functions of an [`Auth`], so apply and reads share them.
 
-use super::coverage::Coverage;
+use super::coverage::{Coverage, Right};
 use super::{Actor, Auth, ROOT, User};
 use crate::command::{DeleteRange, Put, Txn, TxnOp};
 use crate::error::{Denied, Rejected};
 
 /// What one caller may do with keys.
 #[derive(Clone, Copy, Debug)]
-pub struct Rights<'a>(Option<(&'a Auth, &'a User)>);
+pub struct Rights<'a>(Option<(&'a Auth, &'a str, &'a User)>);
 
 /// Decides whether the caller may attach a key to the lease with this id.
 type LeaseCheck<'a> = dyn FnMut(i64) -> Result<(), Rejected> + 'a;
@@ -37,11 +37,11 @@ impl Auth {
             return Ok(Rights(None));
         }
         let actor = actor.ok_or(Denied::UserEmpty)?;
-        let user = self.user(&actor.name).ok_or(unknown)?;
+        let (name, user) = self.users.get_named(&actor.name).ok_or(unknown)?;
         if actor.revision < user.valid_from {
             return Err(Denied::OldRevision.into());
         }
-        Ok(Rights((!user.has_role(ROOT)).then_some((self, user))))
+        Ok(Rights((!user.has_role(ROOT)).then_some((self, name, user))))
     }
 }
 
@@ -59,6 +59,12 @@ impl Rights<'_> {
     /// Requires WRITE on the keys that `key` and `range_end` select.
     pub fn write(self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
         Checks::of(self).write(key, range_end)
+    }
+
+    /// Requires READ on each of `keys`.
+    pub fn read_each(self, mut keys: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<(), Rejected> {
+        let mut checks = Checks::of(self);
+        keys.try_for_each(|key| checks.read(key.as_ref(), &[]))
     }
 
     /// Requires WRITE on each of `keys`.
@@ -93,8 +99,8 @@ struct Checks<'a> {
 impl<'a> Checks<'a> {
     fn of(Rights(limited): Rights<'a>) -> Self {
         Self {
-            readable: limited.map(|(auth, user)| Coverage::new(auth, user, |role| &role.readable)),
-            writable: limited.map(|(auth, user)| Coverage::new(auth, user, |role| &role.writable)),
+            readable: limited.map(|(auth, name, user)| Coverage::new(auth, name, user, Right::Read)),
+            writable: limited.map(|(auth, name, user)| Coverage::new(auth, name, user, Right::Write)),
         }
     }
 

@@ -4,8 +4,8 @@
 //! one that belongs to its view. It holds password hashes and the key of simple tokens, but computes neither.
 //!
 //! `change.rs` applies an [`AuthChange`], `check.rs` decides whether an [`Actor`] may do something,
-//! `ranges.rs` merges a role's key ranges, `table.rs` holds the users or the roles, and `record.rs` is the
-//! stored form.
+//! `ranges.rs` merges a role's key ranges, `coverage.rs` combines a user's roles, `table.rs` holds the users
+//! or the roles, and `record.rs` is the stored form.
 
 mod change;
 mod check;
@@ -17,11 +17,12 @@ mod table;
 mod tests;
 
 use std::fmt;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 pub use self::check::Rights;
+use self::coverage::Unions;
 use self::ranges::Ranges;
 use self::table::Table;
 pub use crate::command::auth::{Access, Actor, AuthChange, Permission, Secret};
@@ -111,6 +112,10 @@ pub struct Auth {
     roles: Table<Role>,
     /// The stored form of the other fields, once it has been asked for.
     encoded: OnceLock<Bytes>,
+    /// The merged roles of the users who have needed that.
+    unions: Arc<Unions>,
+    /// An identity that is replaced by every change that may deny something. See [`Self::only_adds_to`].
+    grants: Arc<()>,
 }
 
 impl PartialEq for Auth {
@@ -132,6 +137,8 @@ impl Default for Auth {
             users: Table::default(),
             roles: Table::default(),
             encoded: OnceLock::new(),
+            unions: Arc::default(),
+            grants: Arc::default(),
         }
     }
 }
@@ -150,6 +157,12 @@ impl Auth {
     /// A number that changes whenever a decision may change.
     pub fn version(&self) -> u64 {
         self.revision * 2 + u64::from(self.enabled)
+    }
+
+    /// Whether this state is known to allow all that `earlier` allowed, given that it is not older. It is so
+    /// if the changes in between have only added users and roles, or granted roles.
+    pub fn only_adds_to(&self, earlier: &Self) -> bool {
+        Arc::ptr_eq(&self.grants, &earlier.grants)
     }
 
     /// Whether there is neither a user nor a role, which implies that auth is disabled.

@@ -39,6 +39,12 @@ impl Ranges {
         self.0.len()
     }
 
+    /// Returns the bytes of memory that the intervals take.
+    pub(crate) fn bytes(&self) -> usize {
+        let keys = |interval: &Interval| interval.start.len() + interval.end.as_ref().map_or(0, Vec::len);
+        self.0.capacity() * size_of::<Interval>() + self.0.iter().map(keys).sum::<usize>()
+    }
+
     fn merged(mut intervals: Vec<Interval>) -> Self {
         intervals.sort_by(|one, other| one.start.cmp(&other.start));
         intervals.dedup_by(|next, kept| {
@@ -52,6 +58,7 @@ impl Ranges {
             }
             touches
         });
+        intervals.shrink_to_fit();
         Self(intervals)
     }
 

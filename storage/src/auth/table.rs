@@ -7,6 +7,8 @@ use std::fmt;
 
 use rpds::RedBlackTreeMapSync;
 
+use crate::instrument::work;
+
 /// What an entry adds to its table. The sums wrap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sums {
@@ -72,7 +74,14 @@ impl<T: Entry> Table<T> {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&T> {
-        self.entries.get(name).map(|(entry, _)| entry)
+        self.get_named(name).map(|(_, entry)| entry)
+    }
+
+    /// Returns an entry together with the table's own copy of its name.
+    pub(super) fn get_named(&self, name: &str) -> Option<(&str, &T)> {
+        work::step();
+        let (name, (entry, _)) = self.entries.get_key_value(name)?;
+        Some((name, entry))
     }
 
     /// Returns the entries in the byte order of their names.

@@ -216,7 +216,7 @@ fn checks_across_many_adjoining_roles_search_each_role_a_few_times() {
         ]
     });
     let auth = after(enabled(), changes.flatten());
-    let coverage = || coverage::Coverage::new(&auth, auth.user("u").unwrap(), |role| &role.readable);
+    let coverage = || coverage::Coverage::new(&auth, "u", auth.user("u").unwrap(), coverage::Right::Read);
     let mut shared = coverage();
     for (first, end, is_covered) in [
         (0, 1, true),
@@ -242,4 +242,65 @@ fn checks_across_many_adjoining_roles_search_each_role_a_few_times() {
         assert_eq!(shared.includes(&key(number), &[]), number != 700);
     }
     assert!(shared.lookups() < 4 * ROLES, "{}", shared.lookups());
+}
+
+/// Returns a state in which each of `users` has the roles `r0` to `r199`. Role `rN` may read the key `N`.
+fn with_many_roles(users: &[String]) -> Auth {
+    let mut changes = Vec::from_iter(users.iter().map(|user| add_user(user)));
+    for number in 0..200 {
+        let (role, key) = (format!("r{number}"), number.to_string().into_bytes());
+        changes.push(add_role(&role));
+        changes.extend(users.iter().map(|user| grant_role(user, &role)));
+        let permission = Permission {
+            access: Access::Read,
+            key,
+            range_end: Vec::new(),
+        };
+        changes.push(AuthChange::RoleGrantPermission { role, permission });
+    }
+    after(enabled(), changes)
+}
+
+/// Checks a read of `key` often enough to merge the roles, and requires the same decision each time.
+fn may_read(auth: &Auth, user: &str, key: &str) -> bool {
+    let rights = auth.rights(Some(&Actor::named(user))).unwrap();
+    let decisions = [(); 8].map(|()| rights.read(key.as_bytes(), &[]).is_ok());
+    assert_eq!(decisions, [decisions[0]; 8]);
+    decisions[0]
+}
+
+#[test]
+fn merged_roles_serve_only_their_user_their_right_and_their_state() {
+    let auth = with_many_roles(&["a".to_owned(), "b".to_owned()]);
+    let (user, role) = ("b".to_owned(), "r99".to_owned());
+    assert!(may_read(&auth, "b", "99"));
+    let revoked = auth.with(AuthChange::UserRevokeRole { user, role }).unwrap();
+    assert!(may_read(&revoked, "a", "99") && revoked.unions.bytes() > 0);
+    assert!(!may_read(&revoked, "b", "99") && may_read(&auth, "b", "99"));
+    let rights = revoked.rights(Some(&Actor::named("a"))).unwrap();
+    assert!(rights.write(b"99", &[]).is_err());
+    let granted = revoked.with(grant_role("b", "r99")).unwrap();
+    assert!(may_read(&granted, "b", "99"));
+    assert!(granted.only_adds_to(&revoked) && !granted.only_adds_to(&auth));
+}
+
+#[test]
+fn the_memory_of_merged_roles_is_bounded() {
+    let users = Vec::from_iter((0..20).map(|number| format!("user{number}")));
+    let auth = with_many_roles(&users);
+    for user in &users {
+        assert!(may_read(&auth, user, "99") && !may_read(&auth, user, "200"));
+    }
+    assert!((100 << 10..=128 << 10).contains(&auth.unions.bytes()));
+}
+
+#[test]
+fn granting_a_permission_can_take_one_away() {
+    let auth = after(enabled(), [grant(Access::ReadWrite, "a", "")]);
+    assert!(
+        !auth
+            .with(grant(Access::Write, "a", ""))
+            .unwrap()
+            .only_adds_to(&auth)
+    );
 }

@@ -57,8 +57,8 @@ impl Hub {
         if Arc::ptr_eq(&self.auth, &auth) {
             return;
         }
-        self.auth = auth;
-        if !self.auth.is_enabled() {
+        let earlier = std::mem::replace(&mut self.auth, auth);
+        if !self.auth.is_enabled() || self.auth.only_adds_to(&earlier) {
             return;
         }
         let mut denied = Vec::new();
