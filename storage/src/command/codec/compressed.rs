@@ -11,12 +11,16 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{DecodeError, Decoded, FRAME_OVERHEAD_BYTES, Input, heads, kind, kinds, put_count};
+use super::{DecodeError, Decoded, FRAME_OVERHEAD_BYTES, Input, heads, kind, kinds, put_command, put_count};
 use crate::command::Command;
 use crate::encoding::{COMPRESSED_BYTES_MAX, Misses, saves_enough};
 
 /// Smallest command that is compressed, in bytes. Shorter ones save little, and share a WAL sector anyway.
 const BYTES_MIN: usize = 512;
+
+/// Size from which a transaction is compressed even if recent commands did not compress, in bytes. It can
+/// consist mostly of fields of a fixed width, which take up to nine times the bytes of the request.
+const WIDE_TXN_BYTES_MIN: usize = 16 * 1024;
 
 /// Bytes that a compressed command has before its block.
 const HEAD_BYTES: usize = 10;
@@ -41,12 +45,18 @@ impl Compressor {
         if !(BYTES_MIN..=COMPRESSED_BYTES_MAX).contains(&fields.len()) {
             return None;
         }
-        let mut misses = Misses(self.misses.load(Ordering::Relaxed));
-        let block = misses.attempt(|| {
+        let attempt = || {
             let block = lz4_flex::block::compress(fields);
             saves_enough(command.len(), HEAD_BYTES + block.len()).then_some(block)
-        });
-        self.misses.store(misses.0, Ordering::Relaxed);
+        };
+        let block = if is_wide_txn(command) {
+            attempt()
+        } else {
+            let mut misses = Misses(self.misses.load(Ordering::Relaxed));
+            let block = misses.attempt(attempt);
+            self.misses.store(misses.0, Ordering::Relaxed);
+            block
+        };
         let (block, front) = (block?, &proposal[4..proposal.len() - command.len()]);
         let length = front.len() + HEAD_BYTES + block.len();
         let mut frame = BytesMut::with_capacity(4 + length);
@@ -58,6 +68,22 @@ impl Compressor {
         frame.put_slice(&block);
         Some(frame)
     }
+}
+
+fn is_wide_txn(command: &[u8]) -> bool {
+    command.len() >= WIDE_TXN_BYTES_MIN && command[0] == kind::TXN
+}
+
+/// Returns the most bytes that a proposal of `command` takes in the log, on a member that `compresses` or
+/// does not. It encodes the command to find out.
+pub fn logged_bytes(command: &Command, compresses: bool) -> usize {
+    let mut proposal = BytesMut::zeroed(FRAME_OVERHEAD_BYTES);
+    put_command(&mut proposal, command);
+    let length = u32::try_from(proposal.len() - 4).expect("requests are limited far below 4 GiB");
+    proposal[..4].copy_from_slice(&length.to_le_bytes());
+    let is_tried = compresses && is_wide_txn(&proposal[FRAME_OVERHEAD_BYTES..]);
+    let compressed = is_tried.then(|| Compressor::default().compress(&proposal));
+    compressed.flatten().unwrap_or(proposal).len()
 }
 
 /// Returns the size of `batch` with its commands decompressed, to within a few bytes for each. Limits on
@@ -102,7 +128,7 @@ mod tests {
     use super::super::{decode_batch, encode_batch};
     use super::*;
     use crate::command::auth::Actor;
-    use crate::command::{CommandId, Operation, Proposal, Put, Txn, TxnOp};
+    use crate::command::{CommandId, Operation, Proposal, Put, Range, Txn, TxnOp};
     use crate::testing::Random;
 
     fn proposal(command: Command) -> Proposal {
@@ -167,6 +193,32 @@ mod tests {
         let noise = (0..4000).map(|_| random.below(256) as u8).collect();
         for value in [vec![0; 400], noise] {
             assert_eq!(compressed(&proposal(Command::Put(put(value)))), None);
+        }
+    }
+
+    #[test]
+    fn a_wide_transaction_is_compressed_after_any_number_of_commands_that_were_not() {
+        let (compressor, mut random) = (Compressor::default(), Random::new(1));
+        let read = TxnOp::Range(Range {
+            key: "k".into(),
+            ..Range::default()
+        });
+        let wide = proposal(Command::Txn(Txn {
+            failure: vec![read; 1000],
+            ..Txn::default()
+        }));
+        let plain = encode_batch([&wide]);
+        assert_eq!(logged_bytes(&wide.command, false), plain.len());
+        for _ in 0..100 {
+            let noise = (0..600).map(|_| random.below(256) as u8).collect();
+            assert_eq!(
+                compressor.compress(&encode_batch([&proposal(Command::Put(put(noise)))])),
+                None
+            );
+        }
+        for _ in 0..2 {
+            let bytes = compressor.compress(&plain).unwrap().len();
+            assert!(bytes < 1000 && bytes == logged_bytes(&wide.command, true));
         }
     }
 

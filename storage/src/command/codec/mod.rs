@@ -22,7 +22,7 @@ mod timeline;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-pub use self::compressed::{Compressor, plain_bytes};
+pub use self::compressed::{Compressor, logged_bytes, plain_bytes};
 use self::timeline::stamp_bytes;
 pub use self::timeline::{encode_stamp, stamp_of};
 use crate::command::auth::Actor;

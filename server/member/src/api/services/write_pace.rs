@@ -2,9 +2,15 @@
 //!
 //! Members need a second or two to learn of each other's space and to free some. Without a limit, a burst
 //! could fill a small volume in less time. The limit is a token bucket whose rate falls with the free space.
+//!
+//! A write is charged in two parts. The data that it adds is charged with the quota, and is refused once the
+//! disks are full. The rest of its log entry, such as the keys of deletions and the reads of a transaction,
+//! is charged just before the proposal. That part passes even on full disks, because deleting is how a client
+//! frees space, unless it is too large for the space that is left.
 
 use std::time::Duration;
 
+use kelson_storage::command::{Command, Txn, TxnOp, codec};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -27,6 +33,17 @@ const SMALL_BYTES_MAX: u64 = 4 * 1024;
 /// applied.
 const OVERTAKING_RATE_PART: u64 = 8;
 
+/// Bytes of an entry besides its data up to which they are not charged. They cover a deletion by Kubernetes,
+/// and every command with which an operator frees space.
+const UNCHARGED_BYTES_MAX: u64 = 512;
+
+/// Bytes of an entry besides its data that pass however little space is left: 128 deletions by Kubernetes.
+const ALWAYS_FITTING_BYTES: u64 = 64 * 1024;
+
+/// Bytes of an entry besides its data up to which they may take half of the free space: the deletions of a
+/// request of the default maximum size. The reserve covers one such entry from each member at a time.
+const LARGE_DELETION_BYTES: u64 = 2 * 1024 * 1024;
+
 /// One member's token bucket. Writes take their turns in the order of their arrival, apart from a few small
 /// ones.
 #[derive(Default)]
@@ -48,15 +65,57 @@ impl WritePace {
         passes
     }
 
-    /// Waits until a write of `cost` bytes may proceed. It fails if the member's backlog of waiting requests
-    /// is full.
+    /// Waits until a write that adds `cost` bytes of data may proceed. It fails if the disks are full, or the
+    /// member's backlog of waiting requests is.
     pub(super) async fn wait(&self, context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
-        if current_rate(context)?.is_none_or(|rate| self.try_overtake(cost, rate, Instant::now())) {
+        // The alarm would refuse the write too, but only at its apply, after it has taken space in the log.
+        self.take_turn(context, cost, &|_| !context.node.disks_are_full())
+            .await
+    }
+
+    /// Waits until the log may take the part of the entry of `command` that [`WritePace::wait`] has not
+    /// charged. It fails if that is too large for the free space, or the backlog is full.
+    pub(super) async fn wait_for_entry(
+        &self,
+        context: &ServiceContext,
+        command: &Command,
+    ) -> Result<(), ClientError> {
+        let besides_data = match command {
+            Command::Put(_) => 0,
+            command => {
+                let data_bytes = if let Command::Txn(txn) = command {
+                    data_bytes(txn)
+                } else {
+                    0
+                };
+                codec::logged_bytes(command, context.reader().compresses()).saturating_sub(data_bytes)
+            }
+        };
+        let cost = (besides_data + context.actor().map_or(0, |actor| actor.name.len())) as u64;
+        if cost <= UNCHARGED_BYTES_MAX {
+            return Ok(());
+        }
+        self.take_turn(context, cost, &|rate| cost <= entry_bytes_max(rate))
+            .await
+    }
+
+    /// Charges `cost` bytes and waits for them. `fits` says whether the write is possible at a given rate.
+    async fn take_turn(
+        &self,
+        context: &ServiceContext,
+        cost: u64,
+        fits: &(dyn Fn(u64) -> bool + Sync),
+    ) -> Result<(), ClientError> {
+        let current_rate = || match context.node.write_bytes_per_second() {
+            Some(rate) if !fits(rate) => Err(ClientError::NoSpace),
+            rate => Ok(rate),
+        };
+        if current_rate()?.is_none_or(|rate| self.try_overtake(cost, rate, Instant::now())) {
             return Ok(());
         }
         let turn = async {
             let mut bucket = self.bucket.lock().await;
-            let Some(rate) = current_rate(context)? else {
+            let Some(rate) = current_rate()? else {
                 return Ok(());
             };
             let (now, put_bytes) = (Instant::now(), context.reader().put_bytes());
@@ -75,14 +134,22 @@ impl WritePace {
     }
 }
 
-/// Returns the bytes per second that writes must not exceed, if there is a limit. It fails if the disks are
-/// full.
-fn current_rate(context: &ServiceContext) -> Result<Option<u64>, ClientError> {
-    // The alarm would refuse the write too, but only at its apply, after it has taken space in the log.
-    if context.node.disks_are_full() {
-        return Err(ClientError::NoSpace);
-    }
-    Ok(context.node.write_bytes_per_second())
+/// Returns the most bytes that an entry may have besides its data. The `rate` is a fifth of the free space
+/// per second.
+fn entry_bytes_max(rate: u64) -> u64 {
+    let half_of_free = rate.saturating_mul(5) / 2;
+    rate.max(half_of_free.clamp(ALWAYS_FITTING_BYTES, LARGE_DELETION_BYTES))
+}
+
+/// Returns the bytes of the keys and values that the larger branch of `txn` puts.
+fn data_bytes(txn: &Txn) -> usize {
+    let of_operation = |operation: &TxnOp| match operation {
+        TxnOp::Put(put) => put.key.len() + put.value.len(),
+        TxnOp::Txn(nested) => data_bytes(nested),
+        TxnOp::Range(_) | TxnOp::DeleteRange(_) => 0,
+    };
+    let of_branch = |branch: &[TxnOp]| branch.iter().map(of_operation).sum::<usize>();
+    of_branch(&txn.success).max(of_branch(&txn.failure))
 }
 
 fn time_for(bytes: u64, rate: u64) -> Duration {

@@ -79,7 +79,7 @@ fn space(text: &mut Text, node: &Node) {
     );
     text.gauge(
         "kelson_disk_write_limit_bytes_per_second",
-        "The rate to which puts are paced, because a quorum has little free space; 0 without a limit.",
+        "The rate to which writes are paced, because a quorum has little free space; 0 without a limit.",
         node.write_bytes_per_second().unwrap_or(0),
     );
     text.gauge(
