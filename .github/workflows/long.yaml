@@ -29,6 +29,7 @@ jobs:
           - production
           - large
           - storage
+          - cost
           - properties
           - sim
           - cluster

@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::instrument::work;
+
 /// Maximum number of changes in the log. A count examines each change after its revision, so this also bounds
 /// the work of a count.
 pub const LIVE_CHANGES_MAX: usize = 64 * 1024;
@@ -150,6 +152,7 @@ impl LiveChanges {
         }
         let mut delta = 0;
         for change in self.after(main).flatten() {
+            work::step();
             if *change.key >= *start && end.is_none_or(|end| *change.key < *end) {
                 delta += if change.created { 1 } else { -1 };
             }

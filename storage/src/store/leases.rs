@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::error::Rejected;
+use crate::instrument::work;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
 use crate::tables::LeaseCheckpoints;
 
@@ -100,6 +101,7 @@ impl Leases {
             .get(&id)
             .into_iter()
             .flat_map(|lease| &lease.keys)
+            .inspect(|_| work::step())
             .map(|key| &**key)
     }
 
@@ -117,7 +119,8 @@ impl Leases {
 
     /// All leases: id and TTL, by id.
     pub fn iter(&self) -> impl Iterator<Item = (i64, i64)> {
-        self.by_id.iter().map(|(id, lease)| (*id, lease.ttl))
+        let leases = self.by_id.iter().inspect(|_| work::step());
+        leases.map(|(id, lease)| (*id, lease.ttl))
     }
 
     /// Moves a key from one lease to another, where 0 means no lease. Returns `false` if the new lease does

@@ -299,6 +299,11 @@ impl StoreReader {
         self.shared.state.lock().put_bytes
     }
 
+    /// Whether this member is set to compress what it writes.
+    pub fn compresses(&self) -> bool {
+        self.shared.disk.encoding().compresses
+    }
+
     /// Bytes of records that the database does not hold yet. They cannot be evicted, so the applying task
     /// should wait while this exceeds [`UNWRITTEN_BYTES_MAX`](crate::limits::UNWRITTEN_BYTES_MAX).
     pub fn unwritten_bytes(&self) -> usize {

@@ -120,6 +120,14 @@ pub(super) const STEPS: &[Step] = &[
         },
     },
     Step {
+        name: "cost",
+        help: "the memory, work and log that generated requests take, with more seeds",
+        action: Action::Test {
+            targets: &["--test", "cost"],
+            settings: &[("KELSON_COST_SEEDS", "50")],
+        },
+    },
+    Step {
         name: "properties",
         help: "the unit tests, with more cases for each property",
         action: Action::Test {

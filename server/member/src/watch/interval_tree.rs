@@ -79,6 +79,7 @@ impl IntervalTree {
         let Some(node) = link.map(|at| self.node(at)) else {
             return;
         };
+        kelson_storage::instrument::work::step();
         // No range in this subtree ends after the key.
         if !is_before_end(key, self.node(node.furthest).end.as_ref()) {
             return;

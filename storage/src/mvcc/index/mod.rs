@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::instrument::work;
 use crate::revision::Revision;
 use leaf::Leaf;
 use node::{Child, Inner, Node};
@@ -116,6 +117,7 @@ impl Index {
     /// Inserts like [`Index::insert`]. `path` gives the child to take at each level, or is empty if the key
     /// must be searched for.
     fn insert_along(&mut self, mut path: &[u8], key: &[u8], meta: KeyMeta) -> Option<KeyMeta> {
+        work::step();
         loop {
             // `path` is used only for the first attempt, because a split can make it wrong.
             let inserted = write::insert(&mut self.root.node, std::mem::take(&mut path), key, meta);

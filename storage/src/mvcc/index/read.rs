@@ -8,12 +8,14 @@ use std::ops::ControlFlow;
 use super::leaf::Leaf;
 use super::node::Node;
 use super::{KeyMeta, Sum};
+use crate::instrument::work;
 
 /// The callback that an iteration calls with each key and its entry.
 pub(super) type Visit<'a> = dyn FnMut(&[u8], &KeyMeta) -> ControlFlow<()> + 'a;
 
 /// The newest record of `key`.
 pub(super) fn get(node: &Node, key: &[u8]) -> Option<KeyMeta> {
+    work::step();
     let leaf = leaf_of(node, key);
     leaf.keys.search(key).ok().map(|at| leaf.meta(at))
 }
@@ -31,6 +33,7 @@ fn leaf_of<'n>(mut node: &'n Node, key: &[u8]) -> &'n Leaf {
 /// Returns the number and size of the live keys below `bound`. It descends once, and at each level adds the
 /// stored totals of the subtrees to the left of its path.
 pub(super) fn sum_below(mut node: &Node, bound: &[u8]) -> Sum {
+    work::step();
     let mut sum = Sum::default();
     loop {
         match node {
@@ -115,6 +118,7 @@ fn bounds(leaf: &Leaf, start: Option<&[u8]>, end: Option<&[u8]>) -> (usize, usiz
 /// Calls `visit` for the entry at position `at`. The buffer `key` must start with the leaf's prefix; the
 /// suffix of the previous entry is replaced.
 fn visit_entry(leaf: &Leaf, at: usize, key: &mut Vec<u8>, visit: &mut Visit<'_>) -> ControlFlow<()> {
+    work::step();
     key.truncate(leaf.keys.prefix().len());
     key.extend_from_slice(leaf.keys.suffix(at));
     visit(key, &leaf.meta(at))

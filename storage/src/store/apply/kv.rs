@@ -82,6 +82,7 @@ impl State {
         };
         let lease_exists = self.leases.move_key(&put.key, old_lease, lease);
         assert!(lease_exists, "the put's checks have found its lease");
+        responder.before_change(self, revision, old);
         self.write(&put.key, location, old, new, kv);
         Ok(prev_kvs.pop())
     }
@@ -224,6 +225,7 @@ impl Applying<'_> {
         if mutant!("empty-delete-revision") && count == 0 {
             self.revision += 1;
         }
+        responder.before_deletion(self, count);
         // The index cannot change during a scan, so the keys are copied from it in batches.
         let (mut keys_left, mut last_deleted) = (count, None::<Box<[u8]>>);
         while keys_left > 0 {
@@ -234,6 +236,7 @@ impl Applying<'_> {
             assert!(!keys.is_empty(), "the index has counted {keys_left} more keys");
             keys_left -= keys.len() as u64;
             for (key, meta) in keys {
+                responder.before_change(self, self.next_revision(), Some(meta));
                 self.delete(&key, meta);
                 self.wrote();
                 last_deleted = Some(key);

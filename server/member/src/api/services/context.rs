@@ -262,6 +262,9 @@ impl ServiceContext {
         super::volumes::check_files(self)?;
         let (operation, began) = (command.operation(), Instant::now());
         let queued = self.caller.span.child("queue");
+        if self.node.write_bytes_per_second().is_some() {
+            Box::pin(self.shared.write_pace.wait_for_entry(self, &command)).await?;
+        }
         let admitted = self.admit_write(&command).await?;
         drop(queued);
         let spans = self.caller.span.proposal();

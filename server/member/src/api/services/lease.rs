@@ -145,8 +145,7 @@ fn check_readable(auth: &Auth, actor: Option<&Actor>, keys: &[Bytes]) -> Result<
     if keys.is_empty() {
         return Ok(());
     }
-    let rights = auth.rights(actor)?;
-    keys.iter().try_for_each(|key| rights.read(key, &[]))
+    auth.rights(actor)?.read_each(keys.iter())
 }
 
 /// Tells how long a lease has left. An unknown one has -1. Its keys are listed only for a caller who may read
