@@ -615,6 +615,71 @@ fn flags_go_before_variables_and_variables_before_the_file() {
 }
 
 #[test]
+fn a_key_that_would_restrict_access_is_refused_in_the_wrong_section() {
+    for (text, key, flags) in [
+        (
+            "client-transport-security: {client-crl-file: f}",
+            "client-transport-security.client-crl-file",
+            "client-crl-file",
+        ),
+        (
+            "client-transport-security: {peer-crl-file: f}",
+            "client-transport-security.peer-crl-file",
+            "peer-crl-file",
+        ),
+        (
+            "peer-transport-security: {CRLFile: f}",
+            "peer-transport-security.CRLFile",
+            "peer-crl-file",
+        ),
+        (
+            "socket-options: {auth-root-password-file: f}",
+            "socket-options.auth-root-password-file",
+            "auth-root-password-file",
+        ),
+        (
+            "allowed-cn: [a]",
+            "allowed-cn",
+            "client-cert-allowed-cn or peer-cert-allowed-cn",
+        ),
+        (
+            "peer-security: {client-cert-auth: yes}",
+            "peer-security.client-cert-auth",
+            "peer-client-cert-auth",
+        ),
+        (
+            "client-cert-auth: false\nclient: {client-cert-auth: true}",
+            "client.client-cert-auth",
+            "client-cert-auth",
+        ),
+    ] {
+        let (_directory, line) = file(text);
+        let message = refused(&line);
+        assert!(message.contains(&format!(": {key} has no effect")), "{message}");
+        assert!(message.contains(&format!("as {flags} at the top")), "{message}");
+    }
+}
+
+#[test]
+fn a_misplaced_key_whose_loss_admits_nobody_is_only_logged() {
+    for text in [
+        "client-transport-security: {quota-backend-bytes: 1}",
+        "client-transport-security: {client-crl-file: ''}",
+        "peer-transport-security: {peer-client-cert-auth: no}",
+        "client-transport-security: {host-whitelist: a}\nhost-whitelist: a",
+        "shared: &shared {trusted-ca-file: f}\nclient-transport-security: *shared",
+        "other-program: {key-file: f, auth: true}",
+    ] {
+        let (_directory, line) = file(text);
+        let (_, notes) = loaded(&line);
+        let is_logged = notes
+            .iter()
+            .any(|note| matches!(note, Note::FileKeyUnknown { .. }));
+        assert!(is_logged, "{text}");
+    }
+}
+
+#[test]
 fn the_file_can_be_named_by_a_variable() {
     let (_directory, line) = file("name: one\n");
     let path = line.rsplit_once(' ').unwrap().1;

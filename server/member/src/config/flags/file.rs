@@ -9,6 +9,7 @@ use std::io::Read;
 use std::path::Path;
 
 use super::meaning::{Meaning, meaning};
+use super::misplaced::{self, Misplaced};
 use super::yaml::{self, Node, Scalar};
 use super::{Kind, loggable};
 use crate::config::diagnostics::Note;
@@ -124,6 +125,7 @@ pub(super) struct Entry {
 pub(super) struct Contents {
     pub(super) entries: Vec<Entry>,
     pub(super) notes: Vec<Note>,
+    pub(super) misplaced: Vec<Misplaced>,
 }
 
 /// Reads the settings of a file in its order, those without a value left out.
@@ -216,7 +218,12 @@ impl Contents {
                     Node::Map(entries) => self.add_map(&format!("{key}."), entries)?,
                     _ => return Err(format!("{key} is not a map of settings")),
                 },
-                _ => self.entries.extend(entry(key, flag, meaning, node)?),
+                _ => {
+                    if meaning.is_none() {
+                        self.misplaced.extend(misplaced::find(&key, node));
+                    }
+                    self.entries.extend(entry(key, flag, meaning, node)?);
+                }
             }
         }
         Ok(())

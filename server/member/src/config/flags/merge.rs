@@ -7,6 +7,7 @@ use std::path::Path;
 use super::file::{self, Entry, Setting};
 use super::go_value::{self, GoDuration};
 use super::meaning::{Meaning, meaning};
+use super::misplaced::Misplaced;
 use super::parse::{self, GrammarError};
 use crate::base::secret;
 use crate::config::Ending;
@@ -164,7 +165,25 @@ impl Values {
                 self.notes.push(Note::FileSettingUsed { key, value });
             }
         }
-        Ok(())
+        // Nothing is lost if the flag is set as well, as when the key only holds a YAML anchor.
+        let is_lost = |key: &&Misplaced| !key.flags.iter().any(|flag| self.is_turned_on(flag));
+        match contents.misplaced.iter().find(is_lost) {
+            Some(Misplaced { key, flags }) => Err(wrong(format!(
+                "{key} has no effect there, so access would not be restricted. Write it as {} at the top level of the \
+                 file, or delete it",
+                flags.join(" or ")
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the flag `name` is given, and is neither empty nor `false`.
+    fn is_turned_on(&self, name: &str) -> bool {
+        match self.value(name) {
+            Value::Bool(is_on) => is_on,
+            Value::Text(text) if text.is_empty() => false,
+            _ => self.is_given(name),
+        }
     }
 
     /// Applies [`DEFAULT_VARIABLES`] to the flags that are unset or empty, as in etcd's sample configuration

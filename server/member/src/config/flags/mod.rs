@@ -3,12 +3,14 @@
 //! `table.rs` is the only list of flags. [`parse`] splits the command line, [`go_value`] and `quantity` parse
 //! values, [`mod@file`] reads the YAML file, and [`merge`] combines the sources. `--help` ([`usage`]) and the
 //! flag reference in `docs/flags.md` are generated from the table. [`suggest`] corrects mistyped names.
-//! `releases` knows which release of etcd accepts which flag.
+//! `releases` knows which release of etcd accepts which flag. `misplaced` finds the file's keys that would
+//! restrict access in another section.
 
 pub mod file;
 pub mod go_value;
 mod meaning;
 pub mod merge;
+mod misplaced;
 pub mod parse;
 pub mod quantity;
 #[cfg(test)]
