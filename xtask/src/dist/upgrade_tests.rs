@@ -109,6 +109,24 @@ fn effective_settings(scratch: &Path) -> Config {
 
 #[test]
 #[ignore = "needs dpkg and the git history"]
+fn the_package_hides_the_variables_from_other_users() {
+    let scratch = tempfile::tempdir().unwrap();
+    new_system(scratch.path());
+    let modes = shell(
+        scratch.path(),
+        r#"mkdir -p root/usr/share/kelson; cp "$WORKSPACE"/deploy/systemd/kelson.* root/usr/share/kelson
+           configure() {
+             PATH=$PWD/stubs:$PATH DPKG_ROOT=$PWD/root sh "$WORKSPACE/deploy/debian/postinst" configure "$1"
+             stat -c %a root/etc/kelson/kelson.env root/etc/kelson/kelson.yaml | xargs
+           }
+           configure ''; chmod 644 root/etc/kelson/kelson.env; configure 0.11.0; configure 0.10.0"#,
+    );
+    // A mode that the operator has chosen since the upgrade stays.
+    assert_eq!(modes.trim(), "600 644\n644 644\n640 644");
+}
+
+#[test]
+#[ignore = "needs dpkg and the git history"]
 fn the_package_keeps_its_settings_through_an_upgrade_and_a_rollback() {
     for (version, scratch) in upgrades() {
         let scratch = scratch.path();
