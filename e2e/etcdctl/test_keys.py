@@ -117,7 +117,7 @@ class Run:
             for flags in FORMATS:
                 self.etcdctl("txn", text="\nput x 1\nput xa 2\nput xb 3\n\n\n")
                 self.command(line, flags)
-        self.command("del x y")
+        self.command("del x y --range")
         for arguments in ("put w 1", "put w/a 1 --lease=1f", "put w 2", "del w", "put w END"):
             self.etcdctl(*arguments.split())
         for line in WATCHES:

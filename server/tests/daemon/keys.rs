@@ -311,6 +311,20 @@ async fn commands_with_the_right_password_leave_no_denial_in_the_audit_log() {
 }
 
 #[tokio::test]
+async fn two_keys_are_deleted_as_a_range_only_with_the_flag() {
+    let cluster = cluster(1, &[]).await;
+    for key in ["a", "b", "c", "d"] {
+        cluster.client(0).put(key, "v").await;
+    }
+    let variables = [("ETCDCTL_ENDPOINTS", cluster.endpoint(0))];
+    let refused = run(&["del", "a", "d"], &variables).await;
+    assert!(refused.code != Some(0) && refused.stderr.contains("add --range"));
+    // An empty end is no range.
+    assert_eq!(run(&["del", "a", ""], &variables).await.stdout, "1\n");
+    assert_eq!(run(&["del", "a", "d", "--range"], &variables).await.stdout, "2\n");
+}
+
+#[tokio::test]
 async fn a_listing_of_several_pages_in_protobuf_is_the_response_to_one_range() {
     let cluster = cluster(1, &["--max-txn-ops=10000"]).await;
     let put = |number| Op::RequestPut(put_leased(&format!("k{number}"), "v", 0));

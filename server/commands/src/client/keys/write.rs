@@ -2,7 +2,6 @@
 //! still take effect.
 
 use std::io::{self, IsTerminal, Read, Write};
-use std::time::Duration;
 
 use kelson_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
@@ -20,9 +19,6 @@ use kelson_member::base::runtime::Runtime;
 
 /// Most bytes that are read as a value. By default, a member accepts 1.5 MiB.
 const VALUE_BYTES_MAX: usize = 128 << 20;
-
-/// Time in which a user can interrupt `del a b`, who may have meant two keys. Source: etcdctl.
-const RANGE_WARNING_TIME: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
 pub const PUT: Command = Command {
@@ -45,13 +41,13 @@ pub const DELETE: Command = Command {
     name: "del",
     synopsis: "KEY [RANGE_END] [flags]",
     summary: "Delete a key, or a range of keys.",
-    about: "Delete KEY, or all keys from KEY up to but not including RANGE_END, and print their number, as etcdctl does.",
+    about: "Delete KEY, or with --range all keys from KEY up to but not including RANGE_END, and print their number.",
     takes: Takes::Between(1, 2, "a key, and at most the end of a range"),
     flags: &[&[
         PREFIX,
         FROM_KEY,
         Flag::switch("prev-kv", "false", "Also print the deleted keys and values."),
-        Flag::switch("range", "false", "Delete up to RANGE_END without a warning and its delay of 2 s."),
+        Flag::switch("range", "false", "All keys from KEY up to RANGE_END. Without this flag, a RANGE_END is refused."),
     ], OUTPUT_FLAGS, connection::FLAGS],
     run: delete,
 };
@@ -113,17 +109,17 @@ fn delete(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
         range_end,
         prev_kv: arguments.is_set("prev-kv")?,
     };
-    let warns = !arguments.is_set("range")? && arguments.operands.len() == 2;
+    // A script or xargs writes two keys in the same way.
+    if !arguments.is_set("range")? && arguments.operands.len() == 2 && !request.range_end.is_empty() {
+        return Err(CommandError::Syntax(format!(
+            "this would delete every key from \"{}\" up to \"{}\". If you mean that, add --range; to delete two keys, run the \
+             command for each",
+            bounded(&request.key),
+            bounded(&request.range_end)
+        )));
+    }
     let access = connection::access(arguments)?;
     let response = Runtime::new()?.block_on(async {
-        if warns {
-            say(&format!(
-                "warning: deleting all keys from \"{}\" up to \"{}\" in {RANGE_WARNING_TIME:?}. Ctrl-C cancels that, and --range skips this delay.\n",
-                bounded(&request.key),
-                bounded(&request.range_end)
-            ));
-            tokio::time::sleep(RANGE_WARNING_TIME).await;
-        }
         let delete = async |client: &Client| client.kv().delete_range(client.request(request)).await;
         Ok::<_, CommandError>(Session::open(&access).await?.change(delete).await?)
     })?;
