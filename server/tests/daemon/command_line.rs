@@ -110,6 +110,10 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
         (&["get", "a", "b", "--prefix"], "--prefix takes no RANGE_END"),
         (&["get", "a", "--limit=x"], "expected a whole number, such as 10"),
         (&["del", "a", "b", "c"], "at most the end of a range"),
+        (
+            &["user", "add", "a", "--no-password", "--new-user-password=p"],
+            "exclude each other",
+        ),
         (&["put", "a"], "standard input is empty"),
         (&["put", "a", "--user=root"], "both the value and the password"),
         (&["put", "a", "b", "--lease=x"], "expected a hexadecimal id"),

@@ -83,6 +83,11 @@ fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let word = arguments.operands[0].as_str();
     let no_password = arguments.is_set("no-password")?;
     let (name, password) = match (arguments.supplied("new-user-password"), word.split_once(':')) {
+        (Some(password), _) if no_password && !password.is_empty() => {
+            return Err(CommandError::syntax(
+                "--no-password and --new-user-password exclude each other",
+            ));
+        }
         _ if no_password => (word, String::new()),
         (Some(password), _) => (word, password.to_owned()),
         (None, Some((name, password))) => (name, password.to_owned()),
