@@ -131,6 +131,18 @@ async fn a_user_name_cannot_control_the_terminal_that_shows_the_log() {
 }
 
 #[tokio::test]
+async fn a_name_cannot_control_the_terminal_that_shows_json() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (mut member, name) = (Member::new(scratch.path(), "m", &[]), "é\u{9b}2J\u{202e}");
+    member.start(Path::new(KELSON), &[]);
+    member.ready().await;
+    let variables = [("ETCDCTL_ENDPOINTS", member.endpoint())];
+    assert_eq!(run(&["role", "add", name], &variables).await.code, Some(0));
+    let listed = run(&["role", "list", "-w", "json"], &variables).await.stdout;
+    assert!(listed.contains(r#"["é\u009b2J\u202e"]"#), "{listed}");
+}
+
+#[tokio::test]
 async fn a_restore_encrypts_with_the_key_in_the_members_variable() {
     let scratch = tempfile::tempdir().unwrap();
     fs::write(scratch.path().join("keys"), format!("\u{feff}{KEY}\r\n")).unwrap();

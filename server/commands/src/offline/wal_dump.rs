@@ -5,6 +5,7 @@ use std::io::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kelson_member::base::escape::json_for_terminal;
 use kelson_raft::offline::{Content, Entry};
 use kelson_storage::command::{self, Proposal};
 use prost::Message;
@@ -61,7 +62,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let end = end.map_or(0, |at| at.index + 1);
     let mut written = Ok(());
     log.for_each(from.max(log.first()), end.min(to), |entry| {
-        written = writeln!(output, "{}", line(&entry));
+        written = writeln!(output, "{}", json_for_terminal(&line(&entry).to_string()));
         Ok(written.is_ok())
     })?;
     Ok(written?)

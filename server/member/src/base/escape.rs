@@ -1,5 +1,7 @@
-//! Shell quoting, hexadecimal text and percent escapes. The rest of the server uses these functions, so that
-//! each notation has one implementation.
+//! Shell quoting, hexadecimal text, percent escapes and JSON's escapes. The rest of the server uses these
+//! functions, so that each notation has one implementation.
+
+use std::borrow::Cow;
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
@@ -34,6 +36,28 @@ pub fn push_hex_escapes(text: &mut String, bytes: &[u8]) {
         text.push_str("\\x");
         HEXLOWER_PERMISSIVE.encode_append(&[byte], text);
     }
+}
+
+/// Whether `character` is a control character, or reverses the direction of the text that a terminal shows.
+pub fn controls_terminal(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Returns `json` with `\uXXXX` for each character that [controls a terminal](controls_terminal), apart from
+/// line breaks and tabs. JSON requires that only below U+0020, and its meaning stays the same.
+pub fn json_for_terminal(json: &str) -> Cow<'_, str> {
+    let is_unsafe = |character| controls_terminal(character) && !matches!(character, '\n' | '\t');
+    if !json.contains(is_unsafe) {
+        return json.into();
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        match is_unsafe(character) {
+            true => escaped.extend(["\\u", &hex(&(character as u16).to_be_bytes())]),
+            false => escaped.push(character),
+        }
+    }
+    escaped.into()
 }
 
 /// Decodes pairs of hexadecimal `digits` in either case. Returns `None` for any other input.
@@ -117,5 +141,14 @@ mod tests {
             assert_eq!(percent_decoded(malformed), None);
         }
         assert_eq!(percent_decoded_lossy(b"%%41%ff"), "%A\u{fffd}");
+    }
+
+    #[test]
+    fn json_for_a_terminal_has_no_control_character_and_the_same_meaning() {
+        let text = "é日🦀\\\u{7f}\u{9b}\u{202e}\u{2066}";
+        let json = serde_json::to_string(text).unwrap() + "\n";
+        let escaped = json_for_terminal(&json);
+        assert_eq!(escaped, "\"é日🦀\\\\\\u007f\\u009b\\u202e\\u2066\"\n");
+        assert_eq!(serde_json::from_str::<String>(&escaped).unwrap(), text);
     }
 }

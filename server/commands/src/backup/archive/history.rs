@@ -24,6 +24,7 @@ use kelson_member::archive::name::{self, File};
 use kelson_member::archive::reader::ReadError;
 use kelson_member::archive::route::describe_gap;
 use kelson_member::archive::time;
+use kelson_member::base::escape::json_for_terminal;
 use kelson_member::base::key_text::escape;
 
 #[rustfmt::skip]
@@ -323,7 +324,7 @@ impl History<'_> {
             "previous_value": previous.map(|previous| BASE64_STANDARD.encode(previous)),
             "version": kv.version, "lease": kv.lease, "user": record.user, "member": member, "cause": cause,
         });
-        Ok(writeln!(self.output, "{line}")?)
+        Ok(writeln!(self.output, "{}", json_for_terminal(&line.to_string()))?)
     }
 
     /// Reports a damaged file and goes on without it, and without previous values until the next base.

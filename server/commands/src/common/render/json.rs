@@ -1,7 +1,9 @@
-//! JSON as Go's `encoding/json` writes it, byte for byte. Each function returns the text of one value.
+//! JSON as Go's `encoding/json` writes it, byte for byte, except that no string can control a terminal. Each
+//! function returns the text of one value.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kelson_member::base::escape::json_for_terminal;
 use kelson_proto::etcdserverpb::ResponseHeader;
 
 /// The name of an object's field, and the text of its value.
@@ -42,11 +44,12 @@ pub(crate) fn array_or_null(values: impl IntoIterator<Item = String>) -> String 
     }
 }
 
-/// Returns a string in which the characters that are special in HTML or in JavaScript are escaped too.
+/// Returns a string in which the characters that are special in HTML, in JavaScript or to a terminal are
+/// escaped too.
 pub(crate) fn string(text: &str) -> String {
     let escape =
         |json: String, special: char| json.replace(special, &format!("\\u{:04x}", u32::from(special)));
-    let json = serde_json::Value::from(text).to_string();
+    let json = json_for_terminal(&serde_json::Value::from(text).to_string()).into_owned();
     ['<', '>', '&', '\u{2028}', '\u{2029}']
         .into_iter()
         .fold(json, escape)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kelson_member::base::escape::push_hex_escapes;
+use kelson_member::base::escape::{controls_terminal, push_hex_escapes};
 use kelson_member::base::key_text::is_printable;
 
 /// Returns `\xNN` for each of `bytes`.
@@ -31,8 +31,7 @@ fn escaped(bytes: &[u8], escape: impl Fn(char) -> Option<String>) -> String {
 /// Escapes the control characters that are not in `kept`, and those that reverse the direction of text.
 pub(crate) fn for_terminal(bytes: &[u8], kept: &[char]) -> String {
     escaped(bytes, |character| {
-        let is_bidirectional = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        let is_unsafe = is_bidirectional || (character.is_control() && !kept.contains(&character));
+        let is_unsafe = controls_terminal(character) && !kept.contains(&character);
         is_unsafe.then(|| hex_escaped(character.to_string().as_bytes()))
     })
 }

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
+use kelson_member::base::escape::json_for_terminal;
 use kelson_member::base::key_text::printable;
 use kelson_member::frontend::status_page::report::Report;
 
@@ -120,7 +121,8 @@ impl Diagnosis {
     }
 
     pub(super) fn json(&self) -> String {
-        serde_json::to_string(self).expect("the document has no map and no custom serializer") + "\n"
+        let json = serde_json::to_string(self).expect("the document has no map and no custom serializer");
+        format!("{}\n", json_for_terminal(&json))
     }
 
     pub(super) fn text(&self) -> String {

@@ -17,6 +17,7 @@ use crate::common::command::{Command, Takes};
 use crate::common::connection;
 use crate::common::flag::{ETCDCTL, Flag, PREFIX, WRITE_OUT};
 use crate::common::output::CommandError;
+use kelson_member::base::escape::json_for_terminal;
 use kelson_member::base::runtime::Runtime;
 
 #[rustfmt::skip]
@@ -52,7 +53,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let json = runtime.block_on(reports.first(arguments.text("prefix").unwrap_or_default()))?;
     let report = parse(&json)?;
     match is_json {
-        true => output.write_all(String::from_utf8_lossy(&json).as_bytes())?,
+        true => output.write_all(json_for_terminal(&String::from_utf8_lossy(&json)).as_bytes())?,
         false => output.write_all(text::render(&report).as_bytes())?,
     }
     Ok(())

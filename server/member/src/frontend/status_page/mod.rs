@@ -284,8 +284,8 @@ pub fn failure(status: StatusCode, error: &str) -> Reply {
 
 /// Responds with `document`.
 pub fn json(status: StatusCode, document: &impl Serialize) -> Reply {
-    let mut body = serde_json::to_vec(document).expect("the documents have no map and no custom serializer");
-    body.push(b'\n');
+    let json = serde_json::to_string(document).expect("the documents have no map and no custom serializer");
+    let body = format!("{}\n", crate::base::escape::json_for_terminal(&json));
     reply(status, HeaderValue::from_static("application/json"), body)
 }
 

@@ -142,7 +142,10 @@ fn print_scalar(kind: &Kind, number: u64, content: &[u8], json: &mut Vec<u8>) {
             Some((name, _)) => format!("\"{name}\""),
             None => (number as i32).to_string(),
         },
-        Kind::String => serde_json::Value::from(String::from_utf8_lossy(content)).to_string(),
+        Kind::String => {
+            let json = serde_json::Value::from(String::from_utf8_lossy(content)).to_string();
+            crate::base::escape::json_for_terminal(&json).into_owned()
+        }
         Kind::Bytes | Kind::Message(_) => {
             json.push(b'"');
             json.extend_from_slice(STANDARD.encode(content).as_bytes());
