@@ -7,7 +7,7 @@ use std::path::Path;
 use std::ptr::null_mut;
 
 use kelson_launcher::{Member, command_in, eventually, outcome};
-use kelson_proto::etcdserverpb::{AuthUserAddRequest, AuthenticateRequest};
+use kelson_proto::etcdserverpb::{AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest};
 
 use crate::KELSON;
 use crate::daemon::process::run;
@@ -55,13 +55,17 @@ async fn a_secret_in_place_of_its_path_is_refused_and_not_shown() {
 }
 
 #[tokio::test]
-async fn a_password_file_has_one_line_unless_root_exists() {
+async fn a_password_file_has_one_line_without_invisible_ends_unless_root_exists() {
     let scratch = tempfile::tempdir().unwrap();
     let save = |text: &[u8]| fs::write(scratch.path().join("password"), text).unwrap();
     let mut member = Member::new(scratch.path(), "m", &["--auth-root-password-file=password"]);
     for (text, words) in [
         (&b"secret\nsecret\n"[..], "a second line"),
         (b"\xff\xfes\0", "UTF-16"),
+        (b"the secret \n", "ends with a space"),
+        (b"\tthe secret\n", "ends with a space"),
+        ("the secret\u{a0}".as_bytes(), "invisible character"),
+        ("the secret\u{200b}\n".as_bytes(), "invisible character"),
     ] {
         save(text);
         assert!(
@@ -70,11 +74,11 @@ async fn a_password_file_has_one_line_unless_root_exists() {
             member.log()
         );
     }
-    for text in ["\u{feff}secret\r\n", "ignored\nignored\n"] {
+    for text in ["\u{feff}the secret\r\n", "ignored\nignored\n", "ignored \n"] {
         save(text.as_bytes());
         member.start(Path::new(KELSON), &[]);
         member.ready().await;
-        let token = log_in(&member, "root", "secret").await.expect(text);
+        let token = log_in(&member, "root", "the secret").await.expect(text);
         let line = ["snapshot", "save", "f", "--endpoints", member.endpoint()];
         let save_as =
             |flag: &str| outcome(command_in(Path::new(KELSON), scratch.path()).args(line).arg(flag));
@@ -140,6 +144,43 @@ async fn a_name_cannot_control_the_terminal_that_shows_json() {
     assert_eq!(run(&["role", "add", name], &variables).await.code, Some(0));
     let listed = run(&["role", "list", "-w", "json"], &variables).await.stdout;
     assert!(listed.contains(r#"["é\u009b2J\u202e"]"#), "{listed}");
+}
+
+#[tokio::test]
+async fn no_field_of_the_log_can_control_a_terminal() {
+    let scratch = tempfile::tempdir().unwrap();
+    fs::write(scratch.path().join("file"), r#""é\u009b\u202e": 1"#).unwrap();
+    for format in ["json", "console"] {
+        let flag = format!("--log-format={format}");
+        let mut member = Member::new(scratch.path(), format, &["--config-file=file", &flag]);
+        member.start(Path::new(KELSON), &[]);
+        member.logs(r#""key":"é\u009b\u202e""#).await;
+    }
+}
+
+#[tokio::test]
+async fn a_user_without_a_password_is_refused_one() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut member = Member::new(scratch.path(), "m", &["--bcrypt-cost=4"]);
+    member.start(Path::new(KELSON), &[]);
+    member.ready().await;
+    let variables = [("ETCDCTL_ENDPOINTS", member.endpoint())];
+    let change = async |password: &str, hashed_password: &str| {
+        let request = AuthUserChangePasswordRequest {
+            name: "app".into(),
+            password: password.into(),
+            hashed_password: hashed_password.into(),
+        };
+        member.client().auth().user_change_password(request).await
+    };
+    run(&["user", "add", "app", "--no-password"], &variables).await;
+    for (password, hashed) in [("new", ""), ("", "aGFzaA==")] {
+        let refusal = change(password, hashed).await.unwrap_err();
+        assert!(refusal.message().contains("add it again"), "{refusal}");
+    }
+    run(&["user", "delete", "app"], &variables).await;
+    run(&["user", "add", "app:old"], &variables).await;
+    change("new", "").await.unwrap();
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ use self::output::Output;
 use self::queue::Queue;
 use self::repeats::Repeats;
 use crate::base::clock::wall_time;
+use crate::base::escape::json_for_terminal;
 use crate::config::{LogFormat, LogLevel, LogRotation, LogSettings};
 
 /// Target of an `error!` after which the process ends: written with etcd's level `fatal`, at every
@@ -202,8 +203,11 @@ impl<S: Subscriber> Layer<S> for Writer {
         }
         let repeats = if is_fatal { None } else { Some(&self.repeats) };
         line::with_line(self.format, now, event, repeats, |line| {
+            // Any part of a line can quote a client or a peer.
+            let line = String::from_utf8_lossy(line);
+            let line = json_for_terminal(&line);
             for queue in &self.queues {
-                queue.push(line, is_fatal);
+                queue.push(line.as_bytes(), is_fatal);
             }
         });
     }

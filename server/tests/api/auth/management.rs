@@ -181,7 +181,7 @@ async fn a_login_needs_the_password_of_a_user_who_has_one() {
         ..Default::default()
     };
     root.auth("UserAdd", request).await.unwrap();
-    root.change_password("certified", "ignored").await.unwrap();
+    root.change_password("certified", "").await.unwrap();
     let text = "auth: authentication failed, password was given for no password user";
     assert_refused(
         root.try_login("certified", "ignored").await.map(drop),

@@ -9,6 +9,7 @@ use tracing::{info, warn};
 
 use super::new_token_key;
 use super::passwords::hash_password;
+use crate::base::key_text::is_printable;
 use crate::base::secret;
 use crate::config::Config;
 
@@ -36,6 +37,21 @@ enum Progress {
     Refused(String),
 }
 
+/// Returns why `password` is probably not what the author of its file sees. Root keeps its first password, so
+/// correcting the file later would not help.
+fn flaw(password: &str) -> Option<&'static str> {
+    let is_invisible = |character| character == ' ' || !is_printable(character);
+    // A login ignores byte order marks.
+    let password = password.trim_start_matches(secret::BOM);
+    if password.contains('\n') {
+        Some("it has a second line; it must hold only the password")
+    } else if password.starts_with(is_invisible) || password.ends_with(is_invisible) {
+        Some("the password begins or ends with a space or an invisible character; delete that")
+    } else {
+        None
+    }
+}
+
 impl RootPassword {
     /// Reads and hashes the password, which blocks; `None` without the flag. A byte order mark and a final
     /// line break are not part of it.
@@ -53,9 +69,7 @@ impl RootPassword {
         let hash = hash_password(password, config.auth.bcrypt_cost);
         Ok(Some(Self {
             hash: hash.map_err(|error| failed(&error.to_string()))?,
-            refusal: password
-                .contains('\n')
-                .then(|| failed("it has a second line; it must hold only the password")),
+            refusal: flaw(password).map(failed),
             has_comment: password.contains(" #"),
         }))
     }

@@ -10,7 +10,7 @@ use tracing::info;
 use crate::api::services::ServiceContext;
 use crate::base::key_text::{ascii, bounded};
 use crate::rpc::convert::auth::{IntoChange, has_password, hashed_password};
-use crate::rpc::errors::ClientError;
+use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::new_token_key;
 
 /// Characters of a change that the log shows.
@@ -87,6 +87,9 @@ pub async fn user_change_password(
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, ClientError> {
     context.check_request_size(request.encoded_len())?;
+    if !(request.password.is_empty() && request.hashed_password.is_empty()) {
+        require_password_user(context, &request.name).await?;
+    }
     let hash = if request.password.is_empty() {
         hashed_password(&request.hashed_password)?
     } else {
@@ -100,6 +103,19 @@ pub async fn user_change_password(
     let user = request.name;
     let header = propose(context, AuthChange::UserChangePassword { user, hash }).await?;
     Ok(pb::AuthUserChangePasswordResponse { header })
+}
+
+/// Refuses a password for a user that cannot have one. Apply would drop the password and succeed, as etcd
+/// does, and must keep doing so for the entries of existing logs.
+async fn require_password_user(context: &ServiceContext, name: &str) -> Result<(), ClientError> {
+    // The user may just have been added or replaced through another member.
+    context.read_barrier().await?;
+    if (context.reader().auth().user(name)).is_some_and(|user| user.hash.is_none()) {
+        let text = "etcdserver: the user was added with --no-password, and cannot get a password; delete the user and \
+                    add it again, or for root use `kelson reset-root-password`";
+        return Err(ClientError::other(Code::FailedPrecondition, text));
+    }
+    Ok(())
 }
 
 async fn propose(
