@@ -16,8 +16,13 @@ pub enum Difference {
     /// A simple token survives a restart, and a login writes nothing to the log. etcd replicates each token
     /// and keeps it in memory.
     TokensAreSelfContained,
-    /// A watcher that loses its permission is cancelled. etcd goes on delivering events.
+    /// A watcher that loses its permission or its password is cancelled. etcd goes on delivering events.
     WatchersFollowPermissions,
+    /// The gateway refuses an enum name that it does not know. etcd 3.7 takes the enum's first value.
+    UnknownEnumName,
+    /// By default, web pages of other origins and browsers that use a foreign name are refused. etcd serves
+    /// them.
+    WebPagesAreRefused,
     /// `--audit-log`, which etcd lacks.
     AuditLog,
     /// A range with `keys_only` has each key's lease, as in etcd 3.5. etcd 3.7 drops it.

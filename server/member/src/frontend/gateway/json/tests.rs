@@ -37,6 +37,47 @@ fn integers_are_exact_in_every_notation() {
 }
 
 #[test]
+fn an_enum_name_counts_in_any_case_and_an_unknown_one_is_refused() {
+    for (path, template, known, number) in [
+        ("KV/Txn", r#"{"compare":[{"result":@}]}"#, "Not_Equal", "3"),
+        ("KV/Txn", r#"{"compare":[{"target":@}]}"#, "value", "3"),
+        (
+            "KV/Txn",
+            r#"{"failure":[{"request_range":{"sort_order":@}}]}"#,
+            "descend",
+            "2",
+        ),
+        (
+            "Watch/Watch",
+            r#"{"create_request":{"filters":["NOPUT",@]}}"#,
+            "NoDelete",
+            "1",
+        ),
+        (
+            "Auth/RoleGrantPermission",
+            r#"{"perm":{"permType":@}}"#,
+            "write",
+            "1",
+        ),
+        (
+            "Maintenance/Alarm",
+            r#"{"action":@,"unknown":"OTHER"}"#,
+            "deactivate",
+            "2",
+        ),
+    ] {
+        let request = schema().rpc(&format!("/etcdserverpb.{path}")).unwrap().request();
+        let convert = |value: &str| to_wire::convert(request, template.replace('@', value).as_bytes());
+        assert_eq!(convert(&format!("{known:?}")), Ok(convert(number).unwrap()));
+        for unknown in [format!("{known}S"), String::new()].map(|name| format!("{name:?}")) {
+            let error = convert(&unknown).unwrap_err();
+            assert!(error.text().contains("invalid value for enum field"), "{error}");
+            assert!(error.text().ends_with(&unknown), "{error}");
+        }
+    }
+}
+
+#[test]
 fn an_event_prints_the_same_wherever_its_bytes_are_split() {
     let kv = mvccpb::KeyValue {
         key: "k".into(),

@@ -1,7 +1,8 @@
 //! Converts the JSON of a request to protobuf's wire format.
 //!
-//! Fields may have either of their names. Unknown fields, unknown enum names and `null` are ignored, and a
-//! field or a oneof that is set twice is an error.
+//! Fields may have either of their names. Unknown fields and `null` are ignored, and a field or a oneof that
+//! is set twice is an error. An enum's name may be in any case. An unknown name is an error, because ignoring
+//! it would select the enum's first value, and so run a compare with `NOT_EQUALS` as `EQUAL`.
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 
@@ -161,12 +162,10 @@ impl<'a> Converter<'a> {
             Kind::String => scalar::string(text).map(|value| self.delimited(field, value.as_bytes())),
             Kind::Bytes => scalar::bytes(text).map(|value| self.delimited(field, &value)),
             Kind::Enum(values) => match scalar::string(text) {
-                Some(name) => {
-                    if let Some(&(_, number)) = values.iter().find(|(known, _)| *known == name) {
-                        self.signed(field, number.into());
-                    }
-                    Some(())
-                }
+                Some(name) => values
+                    .iter()
+                    .find(|(known, _)| known.eq_ignore_ascii_case(&name))
+                    .map(|&(_, number)| self.signed(field, number.into())),
                 None => scalar::integer::<i32>(text).map(|value| self.signed(field, value.into())),
             },
         };
