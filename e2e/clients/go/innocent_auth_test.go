@@ -99,9 +99,14 @@ func TestInnocentWatcherOutlastsChangesOfRoles(t *testing.T) {
 	must(root.RoleDelete(ctx, "app"))(t)
 	stillWatchesAfter("two roles replaced its role, each with half of the range")
 
-	must(root.UserChangePassword(ctx, "app", "another password"))(t)
-	stillWatchesAfter("its password changed")
+	addUser(ctx, t, root, "other", "low")
+	must(root.UserChangePassword(ctx, "other", "another password"))(t)
+	stillWatchesAfter("another user's password changed")
 	app.requireUnharmed(t)
+
+	// This ends the stream. The client logs in again, and resumes the watcher.
+	must(root.UserChangePassword(ctx, "app", passwordOf("app")))(t)
+	stillWatchesAfter("its password was set again")
 }
 
 // A client that has a password cannot log in while auth is disabled, so its watcher begins without a user.

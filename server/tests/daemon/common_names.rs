@@ -1,5 +1,6 @@
 //! A client certificate's common name as the user name.
 
+use kelson_launcher::watching::{Watching, on_key};
 use kelson_launcher::{Client, eventually};
 use kelson_proto::etcdserverpb::auth_client::AuthClient;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
@@ -65,6 +66,35 @@ async fn the_common_name_is_the_user_unless_a_token_or_a_gateway_speaks() {
         let refusal = KvClient::new(root.clone()).range(request).await.unwrap_err();
         assert_eq!(refusal.message(), error);
     }
+}
+
+#[tokio::test]
+async fn a_new_password_leaves_the_watchers_of_a_certificate_alone() {
+    let member = Member::start(&[]).await;
+    let root = member.connect("root").await;
+    let mut auth = AuthClient::new(root.clone());
+    let (name, password) = ("apiserver".to_owned(), "old".to_owned());
+    let add = pb::AuthUserAddRequest {
+        name: name.clone(),
+        password,
+        ..Default::default()
+    };
+    auth.user_add(add).await.unwrap();
+    let grant = pb::AuthUserGrantRoleRequest {
+        user: name.clone(),
+        role: "root".to_owned(),
+    };
+    auth.user_grant_role(grant).await.unwrap();
+    let mut watch = Watching::open(&Client::from(member.connect(&name).await));
+    watch.created(on_key("k")).await;
+    let change = pb::AuthUserChangePasswordRequest {
+        name,
+        password: "new".to_owned(),
+        ..Default::default()
+    };
+    auth.user_change_password(change).await.unwrap();
+    put(&root, "k".into()).await.unwrap();
+    assert_eq!(watch.next().await.events.len(), 1);
 }
 
 #[tokio::test]

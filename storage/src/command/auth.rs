@@ -45,6 +45,11 @@ impl Actor {
             revision: u64::MAX,
         }
     }
+
+    /// Whether a change of the user's password voids these credentials.
+    pub fn depends_on_password(&self) -> bool {
+        self.revision != u64::MAX
+    }
 }
 
 /// What a permission allows. The numbers are etcd's.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use kelson_proto::etcdserverpb::watch_create_request::FilterType;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
-use kelson_storage::auth::{Actor, Auth};
+use kelson_storage::auth::{Actor, Auth, Secret};
 use kelson_storage::cover;
 use kelson_storage::mutant;
 use tokio::sync::OwnedSemaphorePermit;
@@ -84,6 +84,9 @@ pub(super) struct StreamState {
     /// The auth revision at which the actor was last identified. A user with the same name who was added
     /// after that is a different user, and must not inherit the stream.
     pub(super) identified_at: u64,
+    /// The hash of the password that the stream's token stands for; `None` without a token. The hash shows a
+    /// change even across a snapshot, or while auth is disabled.
+    pub(super) password: Option<Secret>,
     pub(super) client: Client,
     /// The start revisions by which a watcher is recognized as having moved here. See [`Hub::expect_moved`].
     moved_starts: Option<RangeInclusive<u64>>,
@@ -142,6 +145,7 @@ impl Hub {
             send_queue,
             actor: None,
             identified_at: u64::MAX,
+            password: None,
             client: Client::default(),
             moved_starts: None,
             watchers: BTreeMap::new(),
@@ -191,14 +195,9 @@ impl Hub {
         match request {
             Request::Denied(create, reason) => self.create(stream, create, Some(reason), permit, present),
             Request::CreateAs(user, create) => {
-                if let Some(state) = self.streams.get_mut(&stream) {
-                    state.actor = user.map(Actor::named);
-                    // While auth is disabled, the stream keeps the user that it had.
-                    if self.auth.is_enabled() {
-                        state.identified_at = self.auth.revision();
-                    }
-                }
-                self.create(stream, create, None, permit, present);
+                let state = self.streams.get_mut(&stream);
+                let denied = state.and_then(|state| state.identify(user, &self.auth).err());
+                self.create(stream, create, denied.map(str::to_owned), permit, present);
             }
             Request::Client(WatchRequest { request_union }) => match request_union {
                 Some(RequestUnion::CreateRequest(create)) => {

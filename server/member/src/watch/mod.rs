@@ -83,7 +83,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use self::client::{Client, Library};
 use self::hub::Identity;
-pub(crate) use self::permissions::is_denial;
+pub(crate) use self::permissions::{REASON_NEW_PASSWORD, is_denial};
 pub(crate) use self::slow::SlowWatcher;
 use self::source::{Source, StoreSource};
 use self::stream::Message;

@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 use futures::Stream;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kelson_raft::metrics::Gauge;
+use kelson_storage::auth::Actor;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc, oneshot};
 
 use super::client::Client;
@@ -54,7 +55,7 @@ pub(crate) enum Request {
     Client(WatchRequest),
     /// A create request from this user, or from an anonymous caller. From now on the stream's other watchers
     /// also have this user's permissions.
-    CreateAs(Option<Arc<str>>, WatchCreateRequest),
+    CreateAs(Option<Actor>, WatchCreateRequest),
     /// A create request that the service denies, and the cancel reason to return.
     Denied(WatchCreateRequest, String),
 }
@@ -149,10 +150,11 @@ impl WatchRequests {
     }
 
     /// Sends a create request on behalf of `user`. The hub cancels the stream's watchers when that user may
-    /// no longer read their keys. Until this is called, the stream is anonymous.
+    /// no longer read their keys, or when the password changes that has identified the user. Until this is
+    /// called, the stream is anonymous.
     pub async fn create_as(
         &self,
-        user: Option<Arc<str>>,
+        user: Option<Actor>,
         request: WatchCreateRequest,
     ) -> Result<(), WatchRequestError> {
         self.send(Request::CreateAs(user, request)).await

@@ -192,6 +192,7 @@ impl<S: Source> HubTask<S> {
             self.on_message(message);
         }
         while let Some(read) = (self.ended_read.take()).or_else(|| self.reads.next().now_or_never()?) {
+            self.enforce_permissions();
             self = self.finish_read(read?).await?;
         }
         self.begin_reads();

@@ -1,4 +1,4 @@
-//! Watchers, locks and observers that lose their permission while they wait.
+//! Watchers, locks and observers that lose their permission or their password while they wait.
 
 use kelson_launcher::client::between;
 use kelson_launcher::watching::{Watching, on_key};
@@ -9,7 +9,7 @@ use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::v3electionpb::LeaderResponse;
 use kelson_proto::v3lockpb::LockResponse;
 
-use super::session::{LOW_COST, Session, start};
+use super::session::{LOW_COST, Session, assert_invalid_token, password_of, start};
 use crate::api::differences::Difference;
 use crate::api::harness::Cluster;
 
@@ -35,7 +35,6 @@ async fn only_the_watcher_that_loses_its_permission_is_cancelled() {
     let (lost, kept) = (watch.created(on_key("r")).await, watch.created(on_key("a")).await);
     root.revoke("user", "r", "").await.unwrap();
     assert_cancelled(&mut watch, lost).await;
-    root.change_password("user", "new").await.unwrap();
     root.put("r").await.unwrap();
     root.put("a").await.unwrap();
     let response = watch.next().await;
@@ -99,6 +98,15 @@ async fn the_proxys_stream_ends_when_a_password_change_has_ended_its_token() {
     let mut proxy = user.on(Client::with_user_agent(cluster.endpoint(0), GO)).watch();
     proxy.created(as_proxy.clone()).await;
     root.change_password("user", "new").await.unwrap();
+    let status = proxy.next_or_end().await.unwrap().unwrap_err();
+    assert_eq!(status.code(), tonic::Code::Unavailable);
+
+    // Enabling auth again ends the token too, but the stream only once it needs that token.
+    let user = user.try_login("user", "new").await.unwrap();
+    let mut proxy = user.on(Client::with_user_agent(cluster.endpoint(0), GO)).watch();
+    proxy.created(as_proxy.clone()).await;
+    root.auth("AuthDisable", ()).await.unwrap();
+    root.auth("AuthEnable", ()).await.unwrap();
     proxy.send(RequestUnion::CreateRequest(as_proxy)).await;
     let status = proxy.next_or_end().await.unwrap().unwrap_err();
     assert_eq!(status.code(), tonic::Code::Unavailable);
@@ -203,4 +211,93 @@ async fn locks_and_observers_act_as_their_caller() {
     for error in [waited.unwrap_err(), observed.unwrap_err()] {
         assert_eq!(error.message(), "etcdserver: permission denied");
     }
+}
+
+#[tokio::test]
+async fn a_new_password_ends_the_streams_and_the_waits_of_the_old_one() {
+    if !Difference::WatchersFollowPermissions.applies() {
+        return;
+    }
+    let (cluster, root, user) = start(3, &[]).await;
+    let lock = async |session: &Session| {
+        session
+            .call::<LockResponse>("/v3lockpb.Lock/Lock", "b".to_owned())
+            .await
+    };
+    let waiters = async |count| {
+        let listed =
+            || root.call::<kelson_proto::etcdserverpb::RangeResponse>("KV/Range", between("b/", "b0"));
+        soon("the queue", || async {
+            (listed().await.unwrap().count == count).then_some(())
+        })
+        .await;
+    };
+    lock(&root).await.unwrap();
+    let (mut old, mut unrelated) = (user.on(cluster.client(1)).watch(), root.watch());
+    old.created(on_key("a")).await;
+    unrelated.created(on_key("a")).await;
+    let observing = user.open::<LeaderResponse>("/v3electionpb.Election/Observe", "b".to_owned());
+    let mut leaders = observing.await.unwrap();
+    leaders.message().await.unwrap().unwrap();
+    let change = async {
+        waiters(2).await;
+        root.change_password("user", &password_of("user")).await.unwrap();
+        root.put("a").await.unwrap();
+    };
+    let (waited, ()) = tokio::join!(in_time("the lock's end", lock(&user)), change);
+    waited.unwrap_err();
+    waiters(1).await;
+    assert_invalid_token(old.next_or_end().await.unwrap());
+    let observed = in_time("the observer's end", leaders.message()).await;
+    assert_eq!(observed.unwrap_err().message(), "etcdserver: invalid auth token");
+    assert_eq!(unrelated.next().await.events.len(), 1);
+
+    let mut new = user.login("user").await.watch();
+    new.created(on_key("a")).await;
+    root.put("a").await.unwrap();
+    assert_eq!(new.next().await.events.len(), 1);
+}
+
+#[tokio::test]
+async fn a_watcher_outlasts_the_expiry_of_its_token() {
+    let (_cluster, root, user) = start(1, &["--auth-token-ttl=3"]).await;
+    let mut watch = user.login("user").await.watch();
+    watch.created(on_key("a")).await;
+    // Any use of the token would extend its life.
+    tokio::time::sleep(std::time::Duration::from_secs(4)).await;
+    let root = root.login("root").await;
+    root.add_user("other").await.unwrap();
+    root.put("a").await.unwrap();
+    assert_eq!(watch.next().await.events.len(), 1);
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_requested_after_a_new_password_is_refused() {
+    if !Difference::WatchersFollowPermissions.applies() {
+        return;
+    }
+    let (_cluster, root, _) = start(1, &[]).await;
+    let (sender, pending) = tokio::sync::mpsc::channel(1);
+    let requests = tokio_stream::wrappers::ReceiverStream::new(pending);
+    let request =
+        kelson_launcher::client::with_metadata(requests, root.token.as_deref().map(|token| ("token", token)));
+    let mut grpc = tonic::client::Grpc::new(root.client.channel());
+    grpc.ready().await.unwrap();
+    let snapshot = async {
+        let path = "/etcdserverpb.Maintenance/Snapshot".parse().unwrap();
+        let codec = tonic_prost::ProstCodec::<(), ()>::default();
+        grpc.streaming(request, path, codec)
+            .await?
+            .into_inner()
+            .message()
+            .await
+    };
+    let change = async {
+        // Meanwhile, the member admits the call by its headers.
+        root.put("a").await.unwrap();
+        root.change_password("root", "new").await.unwrap();
+        sender.send(()).await.unwrap();
+        drop(sender);
+    };
+    tokio::join!(snapshot, change).0.unwrap_err();
 }

@@ -51,9 +51,10 @@ impl ServiceContext {
     }
 
     /// Returns a context for cleaning up after the same caller, whose writes never wait and are not refused
-    /// for overload.
+    /// for overload. They have the user's permissions even if a new password has ended the call.
     pub(super) fn for_cleanup(&self) -> Arc<Self> {
         self.with_caller(Caller {
+            actor: self.actor().map(|actor| Actor::named(actor.name.clone())),
             flow: Flow::NONE,
             span: Span::default(),
             ..self.caller.clone()

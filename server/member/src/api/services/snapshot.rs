@@ -52,19 +52,24 @@ pub(crate) async fn snapshot(
     let reservation = context.reserve(STREAM_BYTES).await?;
     let activity = context.shared.activity.clone();
     let started = async move {
-        let freshness = Freshness::wait(&context.node).await?;
+        let freshness = Freshness::wait(&context.node).await.map_err(client_error)?;
+        // A client decides when its stream gets here, so its access may have been withdrawn since the call
+        // was admitted.
+        context.reader().auth().check_root(context.actor())?;
         let estimate = context.reader().size().allocated;
         let measured = async move {
             let snapshot =
                 SnapshotStream::start(&context.node, freshness, context.faults.clone(), slot).await?;
             Ok::<_, SnapshotError>(messages(snapshot, activity))
         };
-        Ok::<_, SnapshotError>(with_keepalives(
-            measured.into_stream().try_flatten().boxed(),
-            estimate,
-        ))
+        let messages = with_keepalives(measured.into_stream().try_flatten().boxed(), estimate);
+        Ok::<_, ClientError>(messages.map_err(client_error))
     };
-    let messages = stream::once(started).try_flatten().map_err(|error| match error {
+    Ok((stream::once(started).try_flatten().boxed(), reservation))
+}
+
+fn client_error(error: SnapshotError) -> ClientError {
+    match error {
         SnapshotError::Stalled => ClientError::other(Code::DeadlineExceeded, format!("etcdserver: {error}")),
         SnapshotError::NoSpace(_) => {
             ClientError::other(Code::ResourceExhausted, format!("etcdserver: {error}"))
@@ -72,8 +77,7 @@ pub(crate) async fn snapshot(
         SnapshotError::Unavailable | SnapshotError::Behind => {
             ClientError::other(Code::Unavailable, format!("etcdserver: {error}"))
         }
-    });
-    Ok((messages.boxed(), reservation))
+    }
 }
 
 /// Sends empty messages until `messages` yields its first. They report `estimate` as the remaining bytes,

@@ -21,7 +21,7 @@ use crate::base::woken::when_woken;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::repeated::RepeatedField;
 use crate::security::auth::Identity;
-use crate::watch::{Client, Library, WatchRequests, WatchResponses, is_denial};
+use crate::watch::{Client, Library, REASON_NEW_PASSWORD, WatchRequests, WatchResponses, is_denial};
 
 /// Serves one watch stream. When the client closes its side, its watchers go on.
 pub fn watch(
@@ -54,6 +54,7 @@ pub(crate) fn watch_of(
             forward_requests(context, client, requests, hub).boxed(),
         )),
         responses,
+        library,
         ended: false,
     })
 }
@@ -89,14 +90,13 @@ async fn forward_requests(
             client.library == Library::EtcdClient || client.is_proxy(create.prev_kv, create.progress_notify);
         let forwarded = match permission {
             Ok(()) => {
-                user = actor.map(|actor| actor.name).or(user);
+                user = actor.or(user);
                 hub.create_as(user.clone(), create).await
             }
             // The token was valid earlier. etcd's client and proxy reuse a stream while it has a watcher, so
             // all their new watchers would be denied. Unavailable makes them open another stream.
             Err(ClientError::InvalidAuthToken) if user.is_some() && reuses_stream => {
-                let text = "etcdserver: the auth token has ended; open a new watch stream";
-                return Err(ClientError::other(Code::Unavailable, text));
+                return Err(token_has_ended());
             }
             Err(error) => hub.deny_create(create, cancel_reason(&error)).await,
         };
@@ -127,6 +127,12 @@ async fn judge_create(context: &ServiceContext, create: &pb::WatchCreateRequest)
         .await
 }
 
+/// Returns the error that makes etcd's Go client and its proxy resume their watchers on a new stream.
+fn token_has_ended() -> ClientError {
+    let text = "etcdserver: the auth token has ended; open a new watch stream";
+    ClientError::other(Code::Unavailable, text)
+}
+
 /// Formats a denial as Go prints a gRPC error. Go clients compare the text to decide whether to log in again.
 fn cancel_reason(error: &ClientError) -> String {
     format!("rpc error: code = {:?} desc = {error}", error.code())
@@ -136,6 +142,7 @@ struct WatchSession {
     /// None once the client has closed its side.
     requests: Option<BoxFuture<'static, Result<(), ClientError>>>,
     responses: WatchResponses,
+    library: Library,
     /// Resolves when the client should move to another member. It is polled only once all queued responses
     /// are sent.
     moving: Option<BoxFuture<'static, ClientError>>,
@@ -174,6 +181,12 @@ impl Stream for WatchSession {
                     Some(moving) => ready!(moving.poll_unpin(cx)),
                     None => return Poll::Pending,
                 },
+                Poll::Ready(Some(response)) if response.cancel_reason == REASON_NEW_PASSWORD => {
+                    match self.library {
+                        Library::EtcdClient | Library::BareGo => token_has_ended(),
+                        Library::Other => ClientError::InvalidAuthToken,
+                    }
+                }
                 Poll::Ready(Some(response)) if self.may_log_in && is_denial(&response.cancel_reason) => {
                     ClientError::other(
                         Code::Unavailable,

@@ -15,7 +15,7 @@ use prost::Message;
 use super::wait_queue;
 use crate::api::services::{ServiceContext, kv};
 use crate::rpc::errors::ClientError;
-use crate::watch::WatchResponses;
+use crate::watch::{REASON_NEW_PASSWORD, WatchResponses};
 
 /// Tells who leads, from now on. Waits while nobody does; ends when the watch below it ends. The first read
 /// precedes the stream, so that a denial is the outcome of the call, which the audit log records.
@@ -141,6 +141,7 @@ impl Observer {
 /// Returns the next response of a watch; `None` once a compaction or the hub has ended it.
 async fn next_of(watch: &mut WatchResponses) -> Result<Option<pb::WatchResponse>, ClientError> {
     match watch.next().await {
+        Some(response) if response.cancel_reason == REASON_NEW_PASSWORD => Err(ClientError::InvalidAuthToken),
         // The hub gives a valid watch no other reason.
         Some(response) if !response.cancel_reason.is_empty() => Err(ClientError::PermissionDenied),
         response => Ok(response.filter(|response| !response.canceled)),

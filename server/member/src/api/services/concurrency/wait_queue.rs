@@ -209,7 +209,7 @@ pub(super) fn watch_from(
     create: pb::WatchCreateRequest,
 ) -> Result<WatchResponses, ClientError> {
     let (requests, responses) = context.watch_hub.open_stream().split();
-    let user = context.actor().map(|actor| actor.name.clone());
+    let user = context.actor().cloned();
     // A new stream has room for a request, so this does not wait.
     match requests.create_as(user, create).now_or_never() {
         Some(Ok(())) => Ok(responses),
