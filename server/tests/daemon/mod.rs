@@ -24,6 +24,7 @@ mod kubeadm;
 mod life;
 #[cfg(target_os = "linux")]
 mod names;
+mod open_clients;
 mod open_peers;
 mod openssl;
 mod pki;

@@ -85,7 +85,7 @@ impl Authority {
     }
 
     /// A list with the one serial number.
-    fn revoke(&self, serial: u64) -> PathBuf {
+    pub fn revoke(&self, serial: u64) -> PathBuf {
         let revoked = RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: rcgen::date_time_ymd(2020, 1, 1),

@@ -2,6 +2,7 @@
 //! whitelist.
 
 use super::flags::merge::Values;
+use super::urls::Url;
 
 /// What the client listeners serve besides gRPC, and to whom.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,46 +15,50 @@ pub struct HttpSettings {
     pub origins: AllowList,
     /// `--host-whitelist`.
     pub hosts: AllowList,
+    /// The hosts of the advertised URLs. Browsers may use them while `hosts` is empty.
+    pub(crate) advertised_hosts: Vec<String>,
 }
 
 impl HttpSettings {
-    pub(super) fn new(values: &Values) -> Self {
+    pub(super) fn new<'a>(values: &Values, advertised: impl Iterator<Item = &'a Url>) -> Self {
         Self {
             gateway: values.bool("enable-grpc-gateway"),
             status_page: values.bool("enable-status-page"),
             origins: AllowList::parse(&values.text("cors")),
             hosts: AllowList::parse(&values.text("host-whitelist")),
+            advertised_hosts: advertised.map(|url| url.host().to_owned()).collect(),
         }
     }
 }
 
-/// A set of names that are compared exactly, as in etcd. The default allows every name.
+/// A set of names, in which `*` stands for every name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowList {
-    /// Empty: every name is allowed.
     names: Vec<String>,
 }
 
 impl AllowList {
-    /// Parses a comma-separated list. One that is empty or contains `*` allows every name.
+    /// Parses a comma-separated list.
     pub fn parse(text: &str) -> Self {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-        if names.clone().any(|name| name == "*") {
-            return Self::default();
-        }
         Self {
             names: names.map(str::to_owned).collect(),
         }
     }
 
-    /// Whether every name is allowed.
-    pub fn allows_all(&self) -> bool {
+    /// Whether the list has no entry.
+    pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// Whether `name` is allowed.
-    pub fn allows(&self, name: &str) -> bool {
-        self.allows_all() || self.names.iter().any(|allowed| allowed == name)
+    /// Whether every name is allowed.
+    pub fn allows_all(&self) -> bool {
+        self.names.iter().any(|name| name == "*")
+    }
+
+    /// Whether the list allows every name, or has one that `matches`.
+    pub(crate) fn allows(&self, matches: impl Fn(&str) -> bool) -> bool {
+        self.allows_all() || self.names.iter().any(|name| matches(name))
     }
 }
 
@@ -62,12 +67,11 @@ mod tests {
     use super::AllowList;
 
     #[test]
-    fn an_empty_list_or_a_star_allows_every_name() {
-        for text in ["", "*", "a,*", " , "] {
-            assert!(AllowList::parse(text).allows("b"), "{text:?}");
+    fn only_a_star_allows_every_name() {
+        let allows = |list, name| AllowList::parse(list).allows(|listed| listed == name);
+        assert!(allows("*", "b") && allows("a,*", "b") && allows("a, b", "b"));
+        for (list, name) in [("", "b"), (" , ", ""), ("a, b", "ab"), ("a, b", "*")] {
+            assert!(!allows(list, name), "{list:?}");
         }
-        let list = AllowList::parse("a, b");
-        assert!(list.allows("a") && list.allows("b"));
-        assert!(!list.allows("ab") && !list.allows("") && !list.allows("*"));
     }
 }

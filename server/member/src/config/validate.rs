@@ -81,6 +81,7 @@ pub(super) fn config(
         }
     }
     let data_dir = data_dir(values, &name, notes);
+    let http = HttpSettings::new(values, advertise.client.iter().chain(&advertise.peer));
     let cluster = cluster(values, &name, advertise.peer)?;
     let mut config = Config {
         data_dir,
@@ -105,7 +106,7 @@ pub(super) fn config(
             interval: non_zero(values.duration("grpc-keepalive-interval").length()),
             timeout: non_zero(values.duration("grpc-keepalive-timeout").length()),
         },
-        http: HttpSettings::new(values),
+        http,
         snapshot_count: or_default(values.uint("snapshot-count"), SNAPSHOT_COUNT_DEFAULT),
         snapshot_catchup_entries: or_default(
             values.uint("snapshot-catchup-entries"),

@@ -80,6 +80,10 @@ impl Bound {
             tasks: TaskTracker::new(),
         };
         let mut accepting = JoinSet::new();
+        if let Some(trust) = listeners.acceptor.as_ref().and_then(Acceptor::client_trust) {
+            let (drain, following) = (metrics_site.stop.drain.clone(), trust.clone().follow_files());
+            accepting.spawn(async move { drain.run_until_cancelled(following).await.unwrap_or(()) });
+        }
         for listener in listeners.metrics {
             accepting.spawn(metrics_site.clone().serve(listener));
         }

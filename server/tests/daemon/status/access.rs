@@ -23,7 +23,7 @@ async fn exchange(member: &Member, target: &str, headers: &str, body: &str) -> S
 
 #[tokio::test]
 async fn neither_another_origin_nor_the_metrics_listener_gets_the_page() {
-    let member = Member::start(&[]).await;
+    let member = Member::start(&["--cors=*", "--host-whitelist=*"]).await;
     let origin = "Origin: https://example.com\r\n";
     assert!(
         exchange(&member, "GET /version", origin, "")
@@ -50,6 +50,22 @@ async fn neither_another_origin_nor_the_metrics_listener_gets_the_page() {
     }
     for path in ["/status", "/status/json", "/status/app.js", "/status/login"] {
         assert_eq!(get(member.ports.metrics, path).await.0, 404, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_browser_may_use_an_advertised_name() {
+    let member = Member::start(&["--advertise-client-urls=http://m:2379"]).await;
+    let page = "User-Agent: Mozilla/5.0\r\nOrigin: http://m\r\nContent-Type: application/json\r\n";
+    for (target, body) in [
+        ("GET /status/json", ""),
+        ("POST /status/login", r#"{"name":"","password":""}"#),
+    ] {
+        assert_eq!(
+            &exchange(&member, target, page, body).await[9..12],
+            "200",
+            "{target}"
+        );
     }
 }
 

@@ -36,11 +36,11 @@ async fn an_operator_logs_in_and_drills_down_at_desktop_and_phone_width() {
     }
     let origin = format!("http://127.0.0.1:{}", member.ports.client);
 
-    // The metrics listener is another origin. From there `--cors` allows `/version`, but not the report.
+    // The metrics listener is another origin. A page there can read nothing.
     let elsewhere = format!("http://127.0.0.1:{}/health", member.ports.metrics);
     browser.call("Page.navigate", json!({ "url": elsewhere })).await;
     browser.wait_for("body", "health").await;
-    for (path, outcome) in [("/version", "read"), ("/status/json", "blocked")] {
+    for (path, outcome) in [("/version", "blocked"), ("/status/json", "blocked")] {
         let fetch = format!("fetch('{origin}{path}').then(() => 'read', () => 'blocked')");
         assert_eq!(browser.evaluate(&fetch).await, outcome, "{path}");
     }

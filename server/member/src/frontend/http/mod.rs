@@ -223,6 +223,12 @@ impl Endpoints {
     }
 }
 
+/// Whether `path` is that of a health probe, or of a single check such as `/livez/serializable_read`.
+pub(crate) fn is_health_path(path: &str) -> bool {
+    let is_check = path.starts_with("/livez/") || path.starts_with("/readyz/");
+    is_check || ["/health", "/livez", "/readyz"].contains(&path)
+}
+
 enum Route {
     Health,
     Probe(Probe),

@@ -36,15 +36,18 @@ use super::hangup::HangupDetector;
 use super::idle::{TrackedBody, Usage};
 use super::inbound::InboundFilter;
 use super::linger::Linger;
-use super::listener::{Accepted, Listener};
+use super::listener::{Accepted, Established, Listener};
 use super::progress::ProgressWriter;
 use super::request_body::RequestBody;
 use super::stream::Stream;
 use super::web::{self, Web};
 use super::{first_request, head};
+use crate::base::key_text::bounded;
+use crate::base::woken::when_woken;
 use crate::base::workers::Pool;
 use crate::config::Keepalive;
 use crate::frontend::gateway::{self, GatewayBody, Session};
+use crate::frontend::http::access::Arrival;
 use crate::frontend::http::{Endpoints, Surface};
 use crate::rpc::fairness::BACKLOG_BYTES_MAX;
 use crate::rpc::grpc::is_endless;
@@ -140,7 +143,7 @@ pub struct Site<G> {
 /// The state of one connection that its plain HTTP requests need.
 struct HttpContext {
     web: Option<Arc<Web>>,
-    is_secure: bool,
+    arrival: Arrival,
     usage: Arc<Usage>,
     /// The WebSocket session that takes over once hyper has upgraded the connection.
     session: Mutex<Option<Session>>,
@@ -196,9 +199,9 @@ impl<G: Grpc> Site<G> {
     }
 
     /// Serves a connection that was held during startup, and whose input begins with `read`.
-    pub(super) async fn serve_held(self, stream: Stream, read: BytesMut, web: Arc<Web>) {
+    pub(super) async fn serve_held(self, established: Established, read: BytesMut, web: Arc<Web>) {
         let builder = builder(self.http2, Some(&web));
-        serve_until_evicted(stream, read, &builder, Arc::new(self), Some(web)).await;
+        serve_until_evicted(established, read, &builder, Arc::new(self), Some(web)).await;
     }
 
     /// hyper moves this future several times for each request: that of a call that ends by itself is no
@@ -226,9 +229,8 @@ impl<G: Grpc> Site<G> {
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
         // This precedes the check for gRPC, because a web page chooses its content type.
-        if !context.is_secure
-            && let Some(web) = &context.web
-            && let Some(refusal) = web.refuse_host(&request)
+        if let Some(web) = &context.web
+            && let Some(refusal) = web.refuse(&context.arrival, &request)
         {
             let refusal = refusal.map(|body| EitherBody::Left(SiteBody::Plain(body)));
             return Either::Right(std::future::ready(refusal).boxed());
@@ -359,14 +361,15 @@ async fn connection<G: Grpc>(
         () = site.stop.drain.cancelled() => return,
         shaken = accepted.handshake() => shaken,
     };
-    if let Some(stream) = shaken {
-        serve_until_evicted(stream, BytesMut::new(), &builder, site, web).await;
+    if let Some(established) = shaken {
+        serve_until_evicted(established, BytesMut::new(), &builder, site, web).await;
     }
 }
 
-/// Serves a connection after its handshake, until it ends or is evicted. Its input begins with `read`.
+/// Serves a connection after its handshake, until it ends, is evicted, or its certificate is no longer
+/// trusted. Its input begins with `read`.
 async fn serve_until_evicted<G: Grpc>(
-    stream: Stream,
+    Established { stream, recheck }: Established,
     read: BytesMut,
     builder: &Builder<StreamExecutor>,
     site: Arc<Site<G>>,
@@ -380,9 +383,17 @@ async fn serve_until_evicted<G: Grpc>(
     let address = peer.address().map(|address| address.ip());
     let _listed = (certificates.zip(certificate)).map(|(all, own)| all.clients.connect(own, address));
     let connection = peer.connection().clone();
+    let (remote, name) = (peer.address(), peer.common_name().cloned());
+    let rejected = recheck.map(|recheck| when_woken(recheck.rejected().boxed()));
     tokio::select! {
         biased;
         () = connection.evicted() => {}
+        Some(error) = OptionFuture::from(rejected) => tracing::warn!(
+            remote = remote.map(tracing::field::display),
+            "common-name" = name.as_deref().map(bounded),
+            %error,
+            "closing a client connection whose certificate is no longer trusted"
+        ),
         () = serve_http(stream, read, peer, builder, site, web) => {}
     }
 }
@@ -410,7 +421,7 @@ async fn serve_http<G: Grpc>(
     };
     let context = Arc::new(HttpContext {
         web,
-        is_secure: matches!(stream, Stream::Tls(_)),
+        arrival: stream.arrival(),
         usage: Arc::default(),
         session: Mutex::new(None),
     });

@@ -9,6 +9,7 @@ use super::stream::{Socket, Stream};
 use crate::base::descriptors::{Permit, Pool, budget};
 use crate::base::socket::{Address, Listening};
 use crate::config::urls::Url;
+use crate::security::tls::open_clients::Recheck;
 use crate::security::tls::{Acceptor, Endpoint, HANDSHAKE_TIMEOUT, Rejections};
 
 /// The first byte of a TLS connection: the type of a handshake record. No HTTP request starts with it.
@@ -141,6 +142,13 @@ pub struct Accepted {
     permit: Option<Permit>,
 }
 
+/// A connection after its handshake.
+pub(super) struct Established {
+    pub stream: Stream,
+    /// `None` if the client has presented no certificate.
+    pub recheck: Option<Recheck>,
+}
+
 impl Accepted {
     /// Takes the connection's permit, which otherwise returns to its pool when the handshake ends.
     pub(super) fn take_permit(&mut self) -> Option<Permit> {
@@ -154,19 +162,28 @@ impl Accepted {
     }
 
     /// Shakes hands where TLS is spoken. None: the client was turned away, and the log knows why.
-    pub async fn handshake(self) -> Option<Stream> {
+    pub(super) async fn handshake(self) -> Option<Established> {
+        let clear = |socket| Established {
+            stream: Stream::Clear(socket),
+            recheck: None,
+        };
         let Some(site) = self.security else {
-            return Some(Stream::Clear(self.socket));
+            return Some(clear(self.socket));
         };
         if self.is_mixed {
             let first = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.socket.peek()).await;
             if first.ok()?.ok()? != TLS_HANDSHAKE_RECORD {
-                return Some(Stream::Clear(self.socket));
+                return Some(clear(self.socket));
             }
         }
         let must_name = if site.checks_address { self.remote } else { None };
+        // Taken first, so that a change during the handshake is not missed.
+        let changes = site.acceptor.client_trust().map(|trust| trust.changes());
         match site.acceptor.accept_from(self.socket, must_name).await {
-            Ok(stream) => Some(Stream::Tls(Box::new(stream))),
+            Ok(stream) => Some(Established {
+                recheck: changes.and_then(|changes| changes.recheck(stream.get_ref().1.peer_certificates()?)),
+                stream: Stream::Tls(Box::new(stream)),
+            }),
             Err(rejected) => {
                 site.rejections.note(site.endpoint, self.remote, &rejected);
                 None

@@ -21,12 +21,13 @@ use tokio_util::sync::CancellationToken;
 use super::connection::{Grpc, Site};
 use super::first_request::{self, HTTP2_PREFACE};
 use super::head;
-use super::listener::{Accepted, Listener};
+use super::listener::{Accepted, Established, Listener};
 use super::stream::Stream;
 use super::web::Web;
 use crate::base::workers::Pool;
 use crate::config::http::HttpSettings;
-use crate::frontend::http::{Endpoints, Reply, Surface, access};
+use crate::frontend::http::access::{self, Arrival};
+use crate::frontend::http::{Endpoints, Reply, Surface, is_health_path};
 use crate::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
 
 /// Most bytes that are read from a held connection, in order to notice its end.
@@ -35,12 +36,9 @@ const HELD_BYTES_MAX: usize = 16 * 1024;
 /// Time for which an HTTP/2 connection may stay open after its probe. The client must acknowledge its end.
 const GOAWAY_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The paths that are served to `GET` requests, besides the status page's data.
-const PROBES: [&str; 4] = ["/health", "/livez", "/readyz", "/metrics"];
-
-/// Whether `path` is one of [`PROBES`], or a single check such as `/livez/serializable_read`.
+/// Whether `path` is served to `GET` requests, besides the status page's data.
 fn is_probe_path(path: &str) -> bool {
-    PROBES.contains(&path) || path.starts_with("/livez/") || path.starts_with("/readyz/")
+    is_health_path(path) || path == "/metrics"
 }
 
 /// What a listener serves once the member does.
@@ -86,24 +84,27 @@ impl<G: Grpc> Lobby<G> {
         // Declared first, so that it is dropped after the socket.
         let _permit = accepted.take_permit();
         let holding = self.site.stop.drain.run_until_cancelled(self.hold(accepted));
-        if let Some((stream, read, (site, web))) = holding.await.flatten() {
-            site.serve_held(stream, read, web).await;
+        if let Some((established, read, (site, web))) = holding.await.flatten() {
+            site.serve_held(established, read, web).await;
         }
     }
 
     /// Returns the connection and what was read from it once the member serves; `None` if it has ended
     /// before.
-    async fn hold(self: &Arc<Self>, accepted: Accepted) -> Option<(Stream, BytesMut, (Site<G>, Arc<Web>))> {
-        let (mut stream, mut read) = (accepted.handshake().await?, BytesMut::new());
+    async fn hold(
+        self: &Arc<Self>,
+        accepted: Accepted,
+    ) -> Option<(Established, BytesMut, (Site<G>, Arc<Web>))> {
+        let (mut established, mut read) = (accepted.handshake().await?, BytesMut::new());
         while !self.is_probe(&read) {
             let has_room = read.len() < HELD_BYTES_MAX;
             tokio::select! {
                 biased;
-                opened = self.opened() => return Some((stream, read, opened?)),
-                count = stream.read_buf(&mut read), if has_room => count.ok().filter(|count| *count > 0)?,
+                opened = self.opened() => return Some((established, read, opened?)),
+                count = established.stream.read_buf(&mut read), if has_room => count.ok().filter(|count| *count > 0)?,
             };
         }
-        self.respond(stream, read).await;
+        self.respond(established.stream, read).await;
         None
     }
 
@@ -120,12 +121,12 @@ impl<G: Grpc> Lobby<G> {
     /// Responds to the request that begins with `read`, and ends the connection. The client's next one may
     /// then reach the member.
     async fn respond(self: &Arc<Self>, stream: Stream, read: BytesMut) {
-        let (is_secure, is_http2) = (matches!(stream, Stream::Tls(_)), read.starts_with(HTTP2_PREFACE));
+        let (arrival, is_http2) = (Arc::new(stream.arrival()), read.starts_with(HTTP2_PREFACE));
         let has_request = CancellationToken::new();
         let (lobby, arrived) = (self.clone(), has_request.clone());
         let service = hyper::service::service_fn(move |request| {
             arrived.cancel();
-            lobby.clone().answer(request, is_secure)
+            lobby.clone().answer(request, arrival.clone())
         });
         let (reader, writer) = tokio::io::split(stream);
         let stream = TokioIo::new(tokio::io::join(Cursor::new(read).chain(reader), writer));
@@ -155,14 +156,14 @@ impl<G: Grpc> Lobby<G> {
     async fn answer(
         self: Arc<Self>,
         request: Request<Incoming>,
-        is_secure: bool,
+        arrival: Arc<Arrival>,
     ) -> Result<Reply, Infallible> {
-        let reply = match access::refuse_host(&self.settings.hosts, &request) {
-            Some(refusal) if !is_secure => refusal,
-            _ if is_probe_path(request.uri().path()) => {
+        let reply = match access::refuse(&self.settings, &arrival, &request) {
+            Some(refusal) => refusal,
+            None if is_probe_path(request.uri().path()) => {
                 self.endpoints.answer(Surface::Client, &request).await
             }
-            _ => self.endpoints.wait_or_starting().reply(),
+            None => self.endpoints.wait_or_starting().reply(),
         };
         Ok(if head::is_over_http2(&request) {
             head::without_content(reply)

@@ -1,6 +1,7 @@
 //! [`Stream`]: an accepted connection over TCP or a Unix socket, with or without TLS.
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -9,6 +10,7 @@ use tokio_rustls::server::TlsStream;
 
 pub use crate::base::socket::Socket;
 use crate::base::socket::passed_on;
+use crate::frontend::http::access::Arrival;
 use crate::security::auth::Peer;
 use crate::security::tls::clients::ClientCertificate;
 
@@ -27,6 +29,26 @@ impl Stream {
         match self {
             Self::Clear(socket) => socket,
             Self::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
+    /// Describes how the client has reached this member.
+    pub(super) fn arrival(&self) -> Arrival {
+        let server_name = match self {
+            Self::Clear(_) => None,
+            Self::Tls(stream) => stream.get_ref().1.server_name(),
+        };
+        let local = match self.socket() {
+            Socket::Tcp(socket) => socket.local_addr().ok(),
+            Socket::Unix(_) => None,
+        };
+        let authority = local.map(|local| match server_name {
+            Some(name) => format!("{name}:{}", local.port()),
+            None => SocketAddr::new(local.ip().to_canonical(), local.port()).to_string(),
+        });
+        Arrival {
+            is_secure: matches!(self, Self::Tls(_)),
+            authority: authority.unwrap_or_default(),
         }
     }
 

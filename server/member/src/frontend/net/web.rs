@@ -1,6 +1,6 @@
 //! [`Web`]: dispatches the plain HTTP requests of a client listener, in the order of etcd's
-//! `server/embed/serve.go`: host whitelist, CORS, `OPTIONS`, and then the gateway or an endpoint. The status
-//! page comes before CORS, so that no other origin can read it.
+//! `server/embed/serve.go`: the rules for web pages, `OPTIONS`, and then the gateway or an endpoint. The
+//! status page gets no CORS headers, so that no other origin can read it.
 
 use http::{Method, Request, Response};
 
@@ -8,7 +8,8 @@ use super::request_body::RequestBody;
 use crate::api::router::Router;
 use crate::config::http::HttpSettings;
 use crate::frontend::gateway::{self, Gateway, GatewayBody, Session};
-use crate::frontend::http::{Endpoints, Reply, Surface, access, path};
+use crate::frontend::http::access::{self, Arrival};
+use crate::frontend::http::{Endpoints, Reply, Surface, path};
 use crate::frontend::status_page::{self, StatusPage};
 use crate::security::tls::Certificates;
 
@@ -51,13 +52,12 @@ impl Web {
         self.gateway.max_request_bytes()
     }
 
-    /// Returns the response to a request without TLS that `--host-whitelist` refuses, be it gRPC or plain
-    /// HTTP.
-    pub(super) fn refuse_host<B>(&self, request: &Request<B>) -> Option<Reply> {
-        access::refuse_host(&self.settings.hosts, request)
+    /// Returns the response to a request whose `Host` or `Origin` is refused, be it gRPC or plain HTTP.
+    pub(super) fn refuse<B>(&self, arrival: &Arrival, request: &Request<B>) -> Option<Reply> {
+        access::refuse(&self.settings, arrival, request)
     }
 
-    /// Responds to one request that has passed [`Self::refuse_host`]. `has_grpc` says whether its listener
+    /// Responds to one request that has passed [`Self::refuse`]. `has_grpc` says whether its listener
     /// also serves gRPC. If the response accepts a WebSocket, the caller must run the session.
     pub(super) async fn answer(
         &self,

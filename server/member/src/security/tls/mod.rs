@@ -1,7 +1,8 @@
 //! TLS for client listeners ([`Acceptor`]) and for connections between members ([`peers`]).
 //!
 //! Key pairs, CA bundles and revocation lists are reloaded when their files change (`reload.rs`), so they can
-//! be rotated under load. `recheck.rs` applies such a change to open peer connections.
+//! be rotated under load. `recheck.rs` applies such a change to open peer connections, and
+//! `open_clients.rs` to those of clients.
 //!
 //! Every handshake verifies the whole chain at the current time. `trust.rs` decides: it gives webpki the
 //! copies that `normalize.rs` makes, and adds the checks of `issuer.rs`, `constraints.rs` and
@@ -20,6 +21,7 @@ mod issuer;
 mod key_pair;
 mod name;
 mod normalize;
+pub(crate) mod open_clients;
 pub(crate) mod outside;
 pub mod peers;
 mod recheck;
@@ -51,6 +53,7 @@ use self::expiry::{InUse, Validity};
 pub(crate) use self::flaws::{Flaw, FlawKind};
 use self::key_pair::ReloadedPair;
 pub use self::name::common_name_in;
+use self::open_clients::ClientTrust;
 // Also the path of release 0.1.0.
 pub use self::rejections::{Endpoint, Rejections};
 use self::reload::Reloaded;
@@ -79,6 +82,8 @@ pub struct Acceptor {
     /// Built again for each new CA bundle, because a verifier lends out the bundle's subjects.
     config: Arc<Reloaded<Trusting<ServerConfig>>>,
     pair: Arc<ReloadedPair>,
+    /// `None` for peers, and if clients need no certificate.
+    client_trust: Option<Arc<ClientTrust>>,
 }
 
 /// A configuration of rustls, with the CAs that it was built from.
@@ -99,7 +104,11 @@ pub struct Rejected {
 impl Acceptor {
     /// An acceptor for a listener of clients.
     pub fn for_clients(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
-        Self::new(settings, policy, &CLIENT_PROTOCOLS)
+        let mut acceptor = Self::new(settings, policy, &CLIENT_PROTOCOLS)?;
+        if let Some(bundle) = &settings.trusted_ca_file {
+            acceptor.client_trust = Some(Arc::new(ClientTrust::open(bundle, settings, policy)?));
+        }
+        Ok(acceptor)
     }
 
     /// An acceptor for a listener of members.
@@ -119,7 +128,13 @@ impl Acceptor {
         Ok(Self {
             config: Arc::new(Reloaded::open("CA bundle", bundle, load)?),
             pair,
+            client_trust: None,
         })
+    }
+
+    /// Returns what the open connections of clients are verified against.
+    pub(crate) fn client_trust(&self) -> Option<&Arc<ClientTrust>> {
+        self.client_trust.as_ref()
     }
 
     /// Returns the certificates that the next handshake would use.

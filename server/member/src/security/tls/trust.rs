@@ -56,10 +56,24 @@ impl Trust {
         &self.algorithms
     }
 
+    /// Returns the present revocation lists; `None` if no file is configured.
+    pub(super) fn revoked(&self) -> Result<Option<Arc<Lists>>, Refusal> {
+        self.revoked.as_ref().map(CrlFile::current).transpose()
+    }
+
     /// Accepts a leaf that is in `bundle` or has a valid chain to it, if nothing presented is revoked or has
     /// a malformed name, and its own name is allowed.
     pub(super) fn verify(&self, bundle: &Bundle, presented: Presented<'_>) -> Result<(), Error> {
-        let revoked = self.revoked.as_ref().map(CrlFile::current).transpose()?;
+        self.verify_against(bundle, self.revoked()?.as_deref(), presented)
+    }
+
+    /// As [`Self::verify`], with the lists `revoked` instead of the present ones.
+    pub(super) fn verify_against(
+        &self,
+        bundle: &Bundle,
+        revoked: Option<&Lists>,
+        presented: Presented<'_>,
+    ) -> Result<(), Error> {
         let leaf = parse(presented.leaf)?;
         check_key(&leaf)?;
         let intermediates = presented.intermediates.iter().filter_map(|der| parse(der).ok());
@@ -71,7 +85,7 @@ impl Trust {
             issuer::check_trusted(&leaf, presented.role, presented.now)
                 .map_err(|defect| blame(&leaf, defect))?;
         } else {
-            self.find_chain(bundle, presented, revoked.as_deref())?;
+            self.find_chain(bundle, presented, revoked)?;
         }
         if !self.allowed.contains(&leaf)? {
             return Err(Refusal::NotAllowed.into());
