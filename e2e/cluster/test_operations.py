@@ -104,12 +104,15 @@ def test_a_revoked_client_loses_its_watch(lab):
     site.run("kelson cluster apply . --yes; for NAME in one two spared; do kelson certs client . $NAME; cp $NAME.* ~; done")
     site.run("kelson certs renew .; kelson cluster apply . --yes")
     site.put("first")
-    # The second revocation changes no setting, but only the list.
+    pids = site.pids()
     for name in ("one", "two"):
         open_watch(site, f"~/{name}")
         site.run(f"cp -R . ~/before-{name}")
         with site.writing(*site.hosts):
             site.run(f"kelson certs revoke . {name}; kelson cluster apply . --yes")
+        for host in site.hosts:
+            assert host.member_pid() in pids, "a revocation needs no restart"
+        eventually("the closed connection", lambda name=name: any(f'"common-name":"{name}"' in host.journal("kelson") for host in site.hosts))
         site.put(f"after-{name}")
         expect(f"after-{name}", site.run("kelson get /app/ --prefix --cert ~/spared.crt --key ~/spared.key"))
         for files in (f"~/{name}", f".revoked/{name}.1/{name}"):

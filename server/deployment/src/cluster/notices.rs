@@ -118,7 +118,7 @@ fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
     })
 }
 
-/// Returns a line if running members get revocations from a command that does not restart them for that.
+/// Returns a line if running members get revocations from a command whose scope does not include them.
 fn revocations_beyond_scope(sites: &[&Site], quoted_path: &str) -> Option<String> {
     let gets_revocations = |site: &&&Site| {
         site.intent.is_managed()
@@ -130,16 +130,18 @@ fn revocations_beyond_scope(sites: &[&Site], quoted_path: &str) -> Option<String
                 .client_not_revoked_in(&site.facts.trust_log)
                 .is_some()
     };
-    let names: Vec<_> = sites
-        .iter()
-        .filter(gets_revocations)
-        .map(|site| site.member.name.as_str())
-        .collect();
+    let recipients: Vec<_> = sites.iter().filter(gets_revocations).collect();
+    let names: Vec<_> = recipients.iter().map(|site| site.member.name.as_str()).collect();
+    let caveat = match recipients.iter().all(|site| site.closes_revoked_clients()) {
+        true => String::new(),
+        false => format!(
+            " On a release before 0.11.0, a revoked client keeps its open connections until the member \
+             restarts, for example during 'kelson cluster apply {quoted_path}'."
+        ),
+    };
     (!names.is_empty()).then(|| {
         format!(
-            "Every command deploys the cluster directory's revocations, which are missing on {}. A revoked \
-             client keeps its open connections until the member restarts, for example during 'kelson cluster \
-             apply {quoted_path}'.",
+            "Every command deploys the cluster directory's revocations, which are missing on {}.{caveat}",
             names.join(", ")
         )
     })

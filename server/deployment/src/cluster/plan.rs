@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::forecast::Forecast;
 use super::world::{
     ANOTHER_BINARY, Condition, Data, HostState, Intent, Machine, Reach, Role, Step, THE_BINARY, World,
+    version_numbers,
 };
 
 /// Returns the state of each machine, and the steps of `forecast`.
@@ -155,11 +156,6 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
         .enumerate()
         .filter_map(|(index, machine)| Some((index, machine.host()?.view.as_ref()?.version.as_str())));
     let other_versions: Vec<_> = running_versions.filter(|(_, other)| other != version).collect();
-    let version_numbers = |text: &str| {
-        text.split(['.', '-'])
-            .map_while(|part| part.parse::<u64>().ok())
-            .collect::<Vec<_>>()
-    };
     let (_, newest_version) = other_versions
         .iter()
         .max_by_key(|(_, other)| version_numbers(other))?;

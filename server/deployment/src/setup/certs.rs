@@ -64,7 +64,7 @@ pub const GROUP: Command = Command {
             synopsis: "DIR NAME",
             summary: "Revoke all certificates of a client.",
             about: "Put every certificate of the client NAME on the revocation list, and move its files to DIR/.revoked. \
-                    `kelson cluster apply` then restarts the members with that list, which ends the client's connections. \
+                    `kelson cluster apply` then deploys that list, and the members close the client's connections. \
                     The client that DIR/cluster.env names gets a new key at once.",
             takes: Takes::Operands(&["directory", "name"]),
             flags: &[],
@@ -183,10 +183,6 @@ fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
             revocation::FILE
         );
     }
-    let restart_note = match report.is_empty() {
-        true => "the members need no restart",
-        false => "it restarts the members that get another revocation list",
-    };
     let revocation_list = Revoked::read(&directory)?;
     for path in certificate_paths(&directory)? {
         let chain = Certificate::read_all(&directory, &path)?;
@@ -228,7 +224,7 @@ fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
     directory.commit()?;
     Ok(writeln!(
         output,
-        "{report}\nNext, run 'kelson cluster apply {}'; {restart_note}. Give each application its new .crt file.",
+        "{report}\nNext, run 'kelson cluster apply {}'; the members need no restart. Give each application its new .crt file.",
         printable(&shell_word(&arguments.operands[0]))
     )?)
 }
@@ -295,7 +291,7 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     Ok(writeln!(
         output,
         "\n\
-         The members do not have the new list yet. Next, restart them with it, one at a time:\n\
+         The members do not have the new list yet. Next, deploy it:\n\
          \n  kelson cluster apply {quoted_path}"
     )?)
 }

@@ -33,9 +33,8 @@ const FOR_ONE_START: [&str; 4] = [
     "ETCD_RESTORED",
 ];
 
-/// The suffixes of the variables whose files take effect without a restart. The clients' revocation list is
-/// not among them, because only a restart ends the open connections of a revoked client.
-const RELOADED_SUFFIXES: [&str; 4] = ["CERT_FILE", "KEY_FILE", "CA_FILE", "PEER_CRL_FILE"];
+/// The suffixes of the variables whose files take effect without a restart.
+const RELOADED_SUFFIXES: [&str; 4] = ["CERT_FILE", "KEY_FILE", "CA_FILE", "CRL_FILE"];
 
 /// Whether the binary that a machine should run is installed, only uploaded beside the installed one, or
 /// absent.
@@ -52,6 +51,9 @@ pub(super) struct Differences<'a> {
     pub member: &'a DesiredMember,
     pub facts: &'a Facts,
     pub running_key: &'a RunningKey,
+    /// Whether the running member is known to close the connections of a revoked client. Otherwise a new
+    /// revocation list needs a restart.
+    pub closes_revoked_clients: bool,
     pub binary: BinaryState,
     /// What the command delivers. It restarts a member for nothing else.
     pub scope: Scope,
@@ -327,7 +329,10 @@ impl Differences<'_> {
     /// Whether a setting names the file at `path`, and a change of that file needs a restart.
     fn is_read_at_start(&self, path: &str) -> bool {
         let absolute_path = format!("{CONFIG_DIRECTORY}/{path}");
-        let is_reloaded = |name: &str| RELOADED_SUFFIXES.iter().any(|end| name.ends_with(end));
+        let is_reloaded = |name: &str| {
+            RELOADED_SUFFIXES.iter().any(|end| name.ends_with(end))
+                && (self.closes_revoked_clients || !name.ends_with("CLIENT_CRL_FILE"))
+        };
         let mut settings = self.member.variables.iter().chain(&self.member.flattened);
         settings.any(|(name, value)| value.contains(&absolute_path) && !is_reloaded(name))
     }

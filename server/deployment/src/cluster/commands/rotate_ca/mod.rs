@@ -200,8 +200,9 @@ fn check_without_reports(expired: &str, is_forced: bool) -> anyhow::Result<Vec<S
     }
 }
 
-/// Returns what the run asks for at `stage`. The last stage restarts all members, because a member verifies a
-/// client only in the handshake. Connections with the old keys would otherwise stay open.
+/// Returns what the run asks for at `stage`. The last stage restarts all members, because a member that
+/// cannot load its new bundle keeps the old CAs, and one before release 0.11.0 keeps the connections of the
+/// old keys.
 fn goal(stage: Stage) -> Goal {
     Goal {
         restarts: match stage {

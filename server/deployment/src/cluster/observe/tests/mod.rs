@@ -81,6 +81,7 @@ fn differences<'a>(member: &'a DesiredMember, facts: &'a Facts) -> Differences<'
         member,
         facts,
         running_key: &RunningKey::Unreported,
+        closes_revoked_clients: false,
         binary: BinaryState::Installed,
         scope: Scope::Everything,
     }
@@ -659,6 +660,34 @@ fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
     assert_eq!(delivered_paths(&with_other_list), [""; 0]);
     merge_logs(&current, &colleagues);
     assert_eq!(delivered_paths(&with_other_list), [""; 0]);
+}
+
+#[test]
+fn a_revocation_restarts_only_a_member_that_would_keep_the_clients_connections() {
+    let scratch = new_directory();
+    run_certs(scratch.path(), "client app");
+    let facts = running(&read_member(scratch.path()).unwrap());
+    run_certs(scratch.path(), "revoke app");
+    let member = read_member(scratch.path()).unwrap();
+    for (version, restarts) in [
+        ("0.9.0", true),
+        ("0.10.0", true),
+        ("", true),
+        ("0.11.0", false),
+        ("1.0.0", false),
+    ] {
+        let view = crate::cluster::world::View {
+            version: version.to_owned(),
+            ..Default::default()
+        };
+        let differences = Differences {
+            closes_revoked_clients: view.closes_revoked_clients(),
+            ..differences(&member, &facts)
+        };
+        assert!(differences.outdated().iter().any(|path| path == revocation::FILE));
+        assert_eq!(!differences.restart_reasons().is_empty(), restarts, "{version}");
+        assert_eq!(differences.delivery().marks_stale, restarts, "{version}");
+    }
 }
 
 #[test]
