@@ -42,6 +42,7 @@ fn found(disk: &FaultyDisk) -> Result<(Recovered, Vec<WalEntry>), String> {
 fn newest_segment(disk: &FaultyDisk) -> PathBuf {
     let mut segments: Vec<PathBuf> = disk.files().into_iter().map(|(path, _)| path).collect();
     segments.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    segments.retain(|path| !path.to_string_lossy().contains("newest-"));
     segments.sort_unstable();
     segments.pop().expect("a log has a segment")
 }

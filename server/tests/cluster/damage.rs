@@ -152,7 +152,7 @@ impl Patient {
 fn length_of(path: &Path, bytes: &[u8]) -> u64 {
     const SEGMENT_BYTES: u64 = 8 * 1024 * 1024;
     let is_segment = path.extension().is_some_and(|extension| extension == "wal");
-    if is_segment {
+    if is_segment && !path.to_string_lossy().contains("/newest-") {
         SEGMENT_BYTES
     } else {
         bytes.len() as u64

@@ -192,6 +192,29 @@ async fn a_stopped_member_does_without_old_segments_but_not_without_the_newest()
 }
 
 #[tokio::test]
+async fn a_killed_member_misses_a_newest_segment_that_no_checkpoint_has_reached() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut member = started(scratch.path()).await;
+    let (client, value) = (member.client(), bytes::Bytes::from(noise()));
+    while segments(&member).len() < 2 {
+        drop(client.put_request(put_leased("large", value.clone(), 0)).await);
+    }
+    eventually("a write", async || {
+        client.put_request(put("k", "w")).await.is_ok()
+    })
+    .await;
+    member.kill();
+
+    let (newest, aside) = (segments(&member).pop().unwrap(), scratch.path().join("aside"));
+    fs::rename(&newest, &aside).unwrap();
+    let log = member.refusal(&kelson()).await;
+    assert!(log.contains("the newest segment of the log is missing"), "{log}");
+    assert!(log.contains(newest.to_str().unwrap()), "{log}");
+    fs::rename(&aside, newest).unwrap();
+    assert_starts_with(&mut member, "w").await;
+}
+
+#[tokio::test]
 async fn a_member_takes_its_own_rewrites_for_no_loss() {
     let scratch = tempfile::tempdir().unwrap();
     let member = started(scratch.path()).await;

@@ -9,6 +9,7 @@ mod level_2;
 mod level_3;
 mod level_4;
 mod member;
+mod newest_segment;
 mod recovery;
 mod report;
 mod since_0_3_0;

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use super::WalOptions;
 use super::reader::Location;
 use super::record::{self, GROUP_BYTES, HEADER_BYTES, Kind, Operation, State};
 use super::sector::{SECTOR_BYTES, SectorWriter, next_sector, sector_start};
 use super::segment::{Header, Name, Segment, Spare};
+use super::{WalOptions, newest};
 use crate::disk::Disk;
 use crate::error::Fault;
 use crate::limits::WAL_GROUP_BYTES_MAX;
@@ -47,7 +47,7 @@ impl Active {
     ///
     /// The content is synced under the spare's name, and then the file is renamed. A file with a segment's
     /// name therefore has a complete header and state record, and no further record of a generation is
-    /// written before that generation's header is durable.
+    /// written before that generation's header is durable. Last, the segment is recorded as the newest.
     pub(super) fn create(
         disk: &dyn Disk,
         options: &WalOptions,
@@ -78,6 +78,7 @@ impl Active {
         if !mutant!("no-directory-fsync") {
             disk.sync_directory(&options.directory)
                 .map_err(|error| Fault::io("sync", &options.directory, error))?;
+            newest::record(disk, options, header.number)?;
         }
         let segment = Segment {
             number: header.number,

@@ -22,6 +22,7 @@
 //! | `reader` | Entry lookup and reads |
 //! | `open`, `recovery` | Startup |
 //! | `deleted` | Old segments that something else has deleted |
+//! | `newest` | The record that reveals the loss of the newest segment |
 //! | `salvage`, `resync` | What a corrupt log still holds, for offline tools |
 //!
 //! `docs/internals/file-format.md` specifies the format.
@@ -32,6 +33,7 @@ mod deleted;
 mod encryption;
 mod growth;
 mod limit;
+mod newest;
 mod open;
 mod reader;
 mod record;

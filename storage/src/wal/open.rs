@@ -13,7 +13,7 @@ use super::reader::Table;
 use super::record::State;
 use super::segment::{Header, Name};
 use super::spares::Spares;
-use super::{Recovered, Wal, WalOptions, deleted, recovery};
+use super::{Recovered, Wal, WalOptions, deleted, newest, recovery};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{Fault, RESCUE};
 use crate::mutant;
@@ -127,6 +127,8 @@ impl Wal {
         lock: Arc<dyn DiskFile>,
         names: &[String],
     ) -> Result<(Self, Recovered), Fault> {
+        // The record of a deleted log must be gone before the first segment exists.
+        newest::record(&*disk, &options, 1)?;
         let mut spares = Spares::open(Arc::clone(&disk), &options, growth, names, 0)?;
         let spare = spares.take_first()?;
         let header = Header {
@@ -174,13 +176,16 @@ impl Wal {
         numbers: &[u64],
         checkpoint: Option<LogPosition>,
     ) -> Result<(Self, Recovered), Fault> {
-        let replay = recovery::replay(&*disk, &options, numbers, checkpoint).map_err(|mut fault| {
+        let replay = newest::check(&options.directory, names, options.member_id)
+            .and_then(|()| recovery::replay(&*disk, &options, numbers, checkpoint));
+        let replay = replay.map_err(|mut fault| {
             if let Fault::Damaged { what, .. } = &mut fault {
                 *what = format!("{what}; {RESCUE}");
             }
             fault
         })?;
         let spares = Spares::open(Arc::clone(&disk), &options, growth, names, replay.generation)?;
+        newest::record(&*disk, &options, replay.last.segment.number)?;
         let last = replay.table.last();
         let recovered = Recovered {
             // Mutant: the vote is lost on restart, so the member may vote twice in one term.

@@ -16,7 +16,7 @@ use super::reader::{Table, next_index};
 use super::recovery::{Replayer, segment_numbers};
 use super::sector::{SECTOR_BYTES, Sectors};
 use super::segment::{self, Header, Name, Segment};
-use super::{Wal, WalReader, resync};
+use super::{Wal, WalReader, newest, resync};
 use crate::disk::{Disk, DiskFile};
 use crate::encoding::Keyring;
 use crate::error::Fault;
@@ -89,16 +89,17 @@ impl Salvaged {
     }
 }
 
-/// Opens the segments in order, with a fault in place of each corrupt header and of each gap in the numbers.
+/// Opens the segments in order, with a fault in place of each corrupt header, of each gap in the numbers, and
+/// of a missing end.
 pub(super) fn open_all(
     disk: &dyn Disk,
     directory: &Path,
     owner: &mut Option<(u64, u64)>,
 ) -> Result<Vec<Opened>, Fault> {
     let names = disk.list(directory);
-    let numbers = segment_numbers(&names.map_err(|error| Fault::io("list", directory, error))?);
+    let names = names.map_err(|error| Fault::io("list", directory, error))?;
     let (mut segments, mut expected) = (Vec::new(), None);
-    for number in numbers {
+    for number in segment_numbers(&names) {
         if let Some(missing) = expected.filter(|expected| *expected != number) {
             let path = Name::segment(directory, missing);
             let fault = Fault::damaged(&path, 0, "this segment of the log is missing");
@@ -126,6 +127,9 @@ pub(super) fn open_all(
                 segments.push(Err(Unopened { fault, file }));
             }
         }
+    }
+    if let Some(Err(fault)) = owner.map(|(_, member_id)| newest::check(directory, &names, member_id)) {
+        segments.push(Err(Unopened { fault, file: None }));
     }
     Ok(segments)
 }

@@ -29,6 +29,8 @@ pub(super) enum Name {
     Spare(u64),
     /// A spare that is not fully zero-filled, or a file that is being deleted. Startup removes it.
     Unfinished,
+    /// An empty file, which records that the log of member `owner` has reached segment `number`.
+    Newest { owner: u64, number: u64 },
 }
 
 impl Name {
@@ -45,6 +47,12 @@ impl Name {
             return Some(Self::Unfinished);
         }
         let stem = name.strip_suffix(".wal")?;
+        if let Some((owner, digits)) = stem.strip_prefix("newest-").and_then(|rest| rest.split_once('-')) {
+            return Some(Self::Newest {
+                owner: number(owner)?,
+                number: number(digits)?,
+            });
+        }
         match stem.strip_prefix("spare-") {
             Some(digits) => number(digits).map(Self::Spare),
             None => number(stem).map(Self::Segment),
@@ -53,6 +61,11 @@ impl Name {
 
     pub(super) fn segment(directory: &Path, number: u64) -> PathBuf {
         directory.join(format!("{number:016x}.wal"))
+    }
+
+    /// The name ends in `.wal`, so that whatever moves or deletes a whole log takes this file along.
+    pub(super) fn newest(directory: &Path, owner: u64, number: u64) -> PathBuf {
+        directory.join(format!("newest-{owner:016x}-{number:016x}.wal"))
     }
 
     pub(super) fn spare(directory: &Path, number: u64) -> PathBuf {

@@ -99,7 +99,7 @@ impl Spares {
                     spares.adopt(path)?;
                 }
                 Some(Name::Unfinished) => spares.remove(&path)?,
-                Some(Name::Segment(_)) | None => {}
+                Some(Name::Segment(_) | Name::Newest { .. }) | None => {}
             }
         }
         // The names of removed files are reused. A file system without a journal may lose a removal and keep
