@@ -103,6 +103,8 @@ pub struct NodeConfig {
     pub names_by_url: std::collections::BTreeMap<String, String>,
     /// Whether this member records its changes for the archive, beginning with those that startup replays.
     pub archives: bool,
+    /// Whether a process without a verified certificate may have a stopped member replaced by itself.
+    pub allows_self_heal: bool,
     /// Whether a process that can connect to the peer port may have itself added as a voter.
     pub allows_self_add: bool,
     /// The `--restored` token with which this directory was last resumed, which starting peers are told.
@@ -142,6 +144,7 @@ impl Default for NodeConfig {
             adopted_log_ends: Default::default(),
             names_by_url: Default::default(),
             archives: false,
+            allows_self_heal: false,
             allows_self_add: false,
             resumed_with: None,
             leader_priority: LeaderPriority::default(),

@@ -40,4 +40,8 @@ pub trait Transport: Send + Sync + 'static {
 pub trait Listener: Send + 'static {
     /// Waits for the next connection. Returns it with the address from which it comes, if that is known.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>>;
+    /// Whether every accepted connection has presented a certificate that this member's peer CA has issued.
+    fn verifies_certificates(&self) -> bool {
+        false
+    }
 }

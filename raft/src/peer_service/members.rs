@@ -31,11 +31,13 @@ impl PeerService {
         writer.flush_within(self.context.reply_timeout).await
     }
 
-    /// Serves the one request that a member without ids sends on a connection.
+    /// Serves the one request that a member without ids sends on a connection. `is_verified` is whether that
+    /// member has a certificate from the peer CA.
     pub(super) async fn serve_join(
         &self,
         mut reader: FrameReader,
         mut writer: FrameWriter,
+        is_verified: bool,
     ) -> io::Result<()> {
         let frame = reader.require_within(self.context.reply_timeout).await?;
         if frame.kind == Kind::Cluster {
@@ -62,7 +64,9 @@ impl PeerService {
             let is_ours = message.cluster_id == self.context.cluster_id;
             let change = request_of(message)?.change;
             let changed = match change {
-                MemberChange::Replace { .. } if is_ours => self.changes.change(change).await,
+                MemberChange::Replace { .. } if is_ours => {
+                    self.replace_by_applicant(change, is_verified).await
+                }
                 MemberChange::AddVoter { .. } if is_ours => self.add_applicant(change).await,
                 _ => {
                     return Err(invalid(
@@ -74,6 +78,24 @@ impl PeerService {
             writer.put(Kind::ChangeReply, &response_message(&changed.map(|_| Some(0))));
         }
         writer.flush_within(self.context.reply_timeout).await
+    }
+
+    /// Replaces a member by the dialer, which then receives all data without the credentials of any user.
+    async fn replace_by_applicant(
+        &self,
+        change: MemberChange,
+        is_verified: bool,
+    ) -> Result<Vec<MemberRecord>, ChangeError> {
+        if !is_verified && !self.changes.config.allows_self_heal {
+            let why = format!(
+                "member {:x} runs without --self-heal, and has verified no peer certificate; give all members that flag, or \
+                 see docs/recovery/replace-member.md",
+                self.context.id
+            );
+            tracing::warn!(why, "refused to replace a member");
+            return Err(ChangeError::FeatureLevel(why));
+        }
+        self.changes.change(change).await
     }
 
     async fn add_applicant(&self, change: MemberChange) -> Result<Vec<MemberRecord>, ChangeError> {

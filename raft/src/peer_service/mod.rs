@@ -97,12 +97,13 @@ impl From<String> for Refusal {
 impl PeerService {
     /// Accepts connections and spawns a task for each, until the node stops.
     pub(crate) async fn listen(self: Arc<Self>, mut listener: Box<dyn Listener>, tasks: Tasks) {
+        let is_verified = listener.verifies_certificates();
         loop {
             match listener.accept().await {
                 Ok(((reader, writer), source)) => {
                     let service = self.clone();
                     tasks.spawn(async move {
-                        if let Err(error) = service.serve(reader, writer, source).await {
+                        if let Err(error) = service.serve(reader, writer, source, is_verified).await {
                             tracing::debug!(%error, "peer connection ended");
                         }
                     });
@@ -115,7 +116,14 @@ impl PeerService {
         }
     }
 
-    async fn serve(&self, reader: Reader, writer: Writer, source: Option<IpAddr>) -> io::Result<()> {
+    /// Serves one connection. `is_verified` is whether the dialer has a certificate from the peer CA.
+    async fn serve(
+        &self,
+        reader: Reader,
+        writer: Writer,
+        source: Option<IpAddr>,
+        is_verified: bool,
+    ) -> io::Result<()> {
         let began = Instant::now();
         let mut reader = FrameReader::new(reader);
         let mut writer = FrameWriter::new(writer);
@@ -190,7 +198,7 @@ impl PeerService {
                 Purpose::Snapshot => self.serve_snapshots(reader, writer, &peer).await,
                 Purpose::Agreement => self.serve_agreement(reader, writer).await,
                 Purpose::Members => self.serve_change(reader, writer).await,
-                Purpose::Join => self.serve_join(reader, writer).await,
+                Purpose::Join => self.serve_join(reader, writer, is_verified).await,
             }
         };
         match purpose {

@@ -136,3 +136,22 @@ async fn a_wiped_member_of_a_grown_cluster_heals_when_its_peers_start_after_it()
     assert_healed(&mut cluster, 2, &[lost]).await;
     assert!(!cluster.data(2).join("member/known").exists());
 }
+
+#[tokio::test]
+async fn members_without_the_flag_let_no_stranger_replace_a_stopped_member() {
+    let mut cluster = Members::start_light(&kelson(), &[LENIENT]).await;
+    let listed = ids(&cluster.client(0).member_list().await.members);
+    cluster.kill(2);
+    let stranger = cluster.reserve(&["--self-heal"]);
+    cluster[stranger].name = cluster[2].name.clone();
+    let peers = [0, 1, stranger].map(|index| format!("{}={}", cluster[index].name, cluster[index].peer_url));
+    cluster[stranger].initial_cluster = peers.join(",");
+    cluster.spawn(stranger);
+    cluster[stranger].logs("runs without --self-heal").await;
+    cluster.kill(stranger);
+
+    assert!(!cluster.data(stranger).join("member/snap/db").exists());
+    cluster.spawn(2);
+    assert_eq!(ids(&cluster.client(0).member_list().await.members), listed);
+    assert_healed(&mut cluster, 2, &[]).await;
+}

@@ -85,6 +85,7 @@ pub(super) fn node_config(
             .map(|(name, url)| (url.trim().to_owned(), name.trim().to_owned()))
             .collect(),
         archives: config.archive.location.is_some(),
+        allows_self_heal: config.membership.self_heal,
         allows_self_add: config.self_add.is_some(),
         resumed_with: token.filter(|token| token.has_resumed).map(|token| token.value),
         leader_priority: config.leader_priority,

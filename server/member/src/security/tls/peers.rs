@@ -52,6 +52,8 @@ pub struct PeerTransport {
 /// How this member answers under TLS.
 struct PeerSite {
     acceptor: Acceptor,
+    /// Whether `acceptor` requires a certificate. Without a CA bundle it only encrypts.
+    has_trusted_ca: bool,
     checks_address: bool,
     rejections: Arc<Rejections>,
 }
@@ -88,6 +90,7 @@ impl PeerTransport {
         } else {
             Some(Arc::new(PeerSite {
                 acceptor: Acceptor::for_peers(settings, policy)?,
+                has_trusted_ca: settings.trusted_ca_file.is_some(),
                 checks_address: !settings.skip_client_san_verification,
                 rejections,
             }))
@@ -287,6 +290,10 @@ struct Secured {
 }
 
 impl Listener for SecureListener {
+    fn verifies_certificates(&self) -> bool {
+        self.site.has_trusted_ca
+    }
+
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
         Box::pin(async move {
             loop {
