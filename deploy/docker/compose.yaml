@@ -22,6 +22,8 @@ x-member: &member
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
     ETCD_INITIAL_CLUSTER: m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
+    # Members that have lost their volumes wait for the others, and do not bootstrap an empty cluster.
+    ETCD_STRICT_BOOTSTRAP: "true"
     ETCD_AUTO_COMPACTION_RETENTION: 1h
 
 services:

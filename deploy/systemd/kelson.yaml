@@ -15,6 +15,9 @@ initial-advertise-peer-urls: http://localhost:2380
 # For a cluster, put this machine's address in the URLs above, and list all members before the first start.
 #initial-cluster: a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
+# The first start needs all of those members, so that members that have lost their data never bootstrap an empty cluster.
+strict-bootstrap: true
+
 # History grows until it is compacted. Leave this off for Kubernetes, which compacts by itself.
 #auto-compaction-retention: 1h
 

@@ -172,6 +172,8 @@ def test_force_by_mistake(regions):
     for name in VOTERS:
         regions.wait_for_exit(name)
     regions.stop("r")
+    for name in VOTERS:
+        regions.run(BLOCKS["A replica was forced by mistake 1"], name)
     regions.start_voters()
     assert "cannot start with --replica" in regions.attempt(BLOCKS["Add a replica 2"])[1]
     regions.run(BLOCKS["Go back 3"] + BLOCKS["Go back 4"])

@@ -118,6 +118,7 @@ mod peer_service;
 mod pending;
 mod progress;
 mod quarantine;
+pub mod removal;
 mod replication;
 pub mod runtime;
 mod server_watch;

@@ -105,6 +105,8 @@ struct Slot {
     tenure: Tenure,
     /// Whether it listens at its second URL.
     has_moved: bool,
+    /// Whether its next start has `--force-new-cluster`.
+    is_forced: bool,
     /// The member's disk, which persists across restarts.
     disk: FaultyDisk,
     /// The member's own disk, while `disk` is an empty one or an old copy.
@@ -167,6 +169,7 @@ impl Cluster {
                     Tenure::Absent
                 },
                 has_moved: false,
+                is_forced: false,
                 disk: FaultyDisk::new(),
                 own_disk: None,
                 has_refused: false,
@@ -244,6 +247,11 @@ impl Cluster {
         self.end(member, Death::Kill);
         self.slot(member).lock().has_moved = true;
         self.start(member);
+    }
+
+    /// Gives the member's next start `--force-new-cluster`.
+    pub(super) fn force_next_start(&self, member: u64) {
+        self.slot(member).lock().is_forced = true;
     }
 
     /// Whether [`Self::heal`] has been called.
@@ -392,6 +400,7 @@ impl Cluster {
         let executor = environment.executor.clone();
         let mut config = self.config(member);
         config.advertised_urls = config.listen_peer.clone();
+        config.force_new_cluster = std::mem::take(&mut self.slot(member).lock().is_forced);
         config.joined = member > self.inner.plan.members;
         config.strict_reconfig_check = self.inner.is_strict.load(Ordering::Relaxed);
         config.leader_priority = self.inner.plan.priority_of(member);

@@ -161,6 +161,23 @@ impl Script {
         self.until(|| self.cluster.node(member).is_some()).await;
     }
 
+    /// As [`Script::start`], with `--force-new-cluster`.
+    pub async fn force(&self, member: u64) {
+        self.cluster.force_next_start(member);
+        self.start(member).await;
+    }
+
+    /// Starts the process of `member`, which was removed, and so may exit.
+    pub fn start_removed(&self, member: u64) {
+        self.cluster.set_tenure(member, super::cluster::Tenure::Leaving);
+        self.cluster.start(member);
+    }
+
+    /// Whether `member` has a process.
+    pub fn is_alive(&self, member: u64) -> bool {
+        self.cluster.is_alive(member)
+    }
+
     /// Begins the shutdown of `member` as the daemon does, and leaves it running, as if a slow client or
     /// upload held it up.
     pub async fn begin_shutdown(&self, member: u64) {

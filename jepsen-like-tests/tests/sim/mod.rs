@@ -26,6 +26,7 @@ mod leases;
 mod links;
 mod priorities;
 mod regressions;
+mod removals;
 mod replicas;
 mod scenarios;
 mod space;

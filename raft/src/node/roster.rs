@@ -1,15 +1,17 @@
 //! [`RosterWatch`]: the task that acts on applied membership changes. It logs them in etcd's words, drops
-//! what was kept for removed members, and stops this member when it is the one removed.
+//! what was kept for removed members, and stops this member for good when it is the one removed.
 
 use std::sync::Arc;
 
 use kelson_storage::error::Fault;
 use tokio::sync::watch;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::forward::Forwarder;
 use crate::membership::rules::Role;
+use crate::removal::{Removal, RemovalRecord};
 use crate::replication::Network;
+use crate::runtime::executor::Executor;
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{Membership, StoredMembership};
 
@@ -18,6 +20,8 @@ pub(crate) struct RosterWatch {
     pub(crate) network: Network,
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) fault: FaultSignal,
+    pub(crate) record: RemovalRecord,
+    pub(crate) executor: Executor,
 }
 
 impl RosterWatch {
@@ -38,6 +42,11 @@ impl RosterWatch {
         context.directory.declare_removed();
         // No entry reaches this member any more, so its requests would wait until their deadlines.
         self.forwarder.stop();
+        let (record, was_empty) = (self.record.clone(), context.amnesia.is_empty());
+        let writing = move || record.write(Removal { was_empty });
+        if let Err(error) = self.executor.blocking(writing).await {
+            warn!(%error, "cannot record this member's removal; do not start it on this data again");
+        }
         self.fault.raise(Fault::Removed);
     }
 

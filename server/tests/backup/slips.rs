@@ -91,16 +91,17 @@ async fn a_member_that_was_forced_out_cannot_leave() {
     survivor.stop().await;
     // A start that meets no peer must not forget the removal.
     removed.start(&kelson(), &[]);
-    removed.logs("cannot reach remote peer").await;
-    removed.kill();
+    removed.ended().await;
     let refusal = tool(removed, "", "leave").unwrap_err();
     assert!(
         refusal.contains("member/removed") && refusal.contains("was removed"),
         "{refusal}"
     );
-    // A service manager restarts both, and without the survivor they are a quorum of the old cluster.
-    removed.start(&kelson(), &[]);
-    other.start(&kelson(), &[]);
+    // An operator takes the removal back, and without the survivor both are a quorum of the old cluster.
+    for member in [&mut *removed, &mut *other] {
+        shell(&member.data_dir, "mv member/removed member/was-removed");
+        member.start(&kelson(), &[]);
+    }
     removed.ready().await;
     removed.stop().await;
     let refusal = tool(removed, "", "leave").unwrap_err();

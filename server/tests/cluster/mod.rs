@@ -21,6 +21,7 @@
 //! | `KELSON_SEED` | where the bits are flipped | 1 |
 //! | `ETCD` | an etcd binary, measured with the same driver | none |
 
+mod bootstrap;
 mod changes;
 mod cut_off;
 mod damage;
@@ -52,6 +53,7 @@ mod peer_port;
 mod prefix_quota;
 mod pulse;
 mod quota_alarm;
+mod removal;
 mod replicas;
 mod self_heal;
 mod settings;

@@ -97,6 +97,10 @@ fn the_systemd_units_name_and_data_directory_yield_to_a_configuration_file() {
         "%m /var/lib/kelson"
     );
 
+    let packaged = [format!("--config-file={}", deployed("kelson.yaml"))];
+    let (config, _) = kelson_member::config::Config::load(&packaged, &[], || None).unwrap();
+    assert!(config.membership.strict_bootstrap);
+
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "name: a\ndata-dir: /srv/a\n").unwrap();
     assert_eq!(

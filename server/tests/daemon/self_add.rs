@@ -575,3 +575,36 @@ async fn a_removed_member_that_was_forced_keeps_its_data() {
     let _rescued = pods.serving(1, &[SELF_ADD, "--self-add-instance=new"]).await;
     assert_eq!(read(&pods.client_url(1)).await.as_deref(), Some("old"));
 }
+
+/// Starts three members without `--self-heal`, and then the last one again with that flag and without data.
+async fn wipe_one_that_alone_has_self_heal(pods: &Pods) -> [Daemon; 3] {
+    let [first, second, mut wiped] = [0, 1, 2].map(|pod| {
+        let mut flags = pods.flags(pod, &["--strict-reconfig-check=false"]);
+        flags.retain(|flag| flag != "--self-heal");
+        Daemon::start(&flags, &[])
+    });
+    wiped.line(READY).await;
+    write(&pods.client_url(2), "kept").await;
+    wiped.stop().await;
+    std::fs::remove_dir_all(pods.volume(2)).expect("a volume");
+    [first, second, pods.start(2, &[])]
+}
+
+#[tokio::test]
+async fn a_peer_certificate_entitles_to_a_replacement() {
+    let pods = Pods::new(3);
+    let mut members = wipe_one_that_alone_has_self_heal(&pods).await;
+    members[2].line(READY).await;
+    assert_eq!(read(&pods.client_url(2)).await.as_deref(), Some("kept"));
+}
+
+#[tokio::test]
+async fn a_self_signed_certificate_entitles_to_no_replacement() {
+    let pods = Pods {
+        tls: vec!["--peer-auto-tls".to_owned()],
+        ..Pods::new(3)
+    };
+    let mut members = wipe_one_that_alone_has_self_heal(&pods).await;
+    let is_refusal = |line: serde_json::Value| line.to_string().contains("runs without --self-heal");
+    while !is_refusal(members[2].line("waiting to join the cluster").await) {}
+}

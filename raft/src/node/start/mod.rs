@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use self::consensus::{start_consensus, start_election, start_leader};
 use self::maintenance::start_maintenance;
 use self::requests::{start_forwarder, start_membership, start_peer_service};
-use self::storage::{open_amnesia_guard, open_quarantine, start_log, start_state_machine};
+use self::storage::{open_amnesia_guard, open_quarantine, refuse_removed, start_log, start_state_machine};
 use super::conversion::Conversion;
 use super::recovery::{Opened, Replay, recover, unusable};
 use super::relay::derive;
@@ -59,6 +59,7 @@ pub(super) fn boxed(
 
 /// Recovers the data directory and starts every layer of a node.
 async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fault> {
+    refuse_removed(&environment, &config).await?;
     // Ports first: a port in use must not leave half a data directory behind.
     let mut listeners = listen(&config, environment.transport.as_ref()).await?;
     let quarantine = open_quarantine(&environment, &config).await?;

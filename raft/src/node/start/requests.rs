@@ -22,6 +22,7 @@ use crate::node::recovery::parent;
 use crate::node::roster::RosterWatch;
 use crate::node::session::SessionStart;
 use crate::peer_service::PeerService;
+use crate::removal::RemovalRecord;
 use crate::runtime::wakeups::batched;
 
 /// Starts the task that takes the requests of this member's clients to the leader, the one that begins their
@@ -119,6 +120,8 @@ pub(super) fn start_membership(
         network: consensus.network.clone(),
         forwarder: forwarder.clone(),
         fault: base.fault.clone(),
+        record: RemovalRecord::of(base.environment.disk.clone(), &base.config.data_dir),
+        executor: base.environment.executor.clone(),
     };
     let give_way = GiveWay {
         transfer: local.transfer.clone(),

@@ -18,6 +18,7 @@ use crate::log::{LogStorage, LogThread};
 use crate::node::space::SpaceState;
 use crate::pending::PendingProposals;
 use crate::quarantine::Quarantine;
+use crate::removal::RemovalRecord;
 use crate::runtime::executor::Running;
 use crate::space::holds::Holds;
 use crate::state_machine::hashes::StateHashes;
@@ -46,6 +47,17 @@ pub(super) struct StateLayer {
     pub(super) membership: watch::Receiver<Arc<StoredMembership>>,
     pub(super) lease_changes: mpsc::UnboundedReceiver<LeaseChange>,
     pub(super) hashes: Arc<StateHashes>,
+}
+
+/// Fails with [`Fault::Removed`] if an earlier run has learned of this member's removal, unless the member is
+/// to become a cluster of its own.
+pub(super) async fn refuse_removed(environment: &Environment, config: &NodeConfig) -> Result<(), Fault> {
+    let record = RemovalRecord::of(environment.disk.clone(), &config.data_dir);
+    let removal = environment.executor.blocking(move || record.read()).await;
+    match removal.map_err(|blocked| fault_of(blocked, config))? {
+        Some(_) if !config.force_new_cluster => Err(Fault::Removed),
+        _ => Ok(()),
+    }
 }
 
 /// Reads the verdict of an earlier state comparison, off the runtime.

@@ -219,6 +219,8 @@ pub struct MembershipSettings {
     pub force_new_cluster: bool,
     /// `--self-heal`.
     pub self_heal: bool,
+    /// `--strict-bootstrap`, which `--self-add` implies.
+    pub strict_bootstrap: bool,
 }
 
 /// Where this member listens.

@@ -92,6 +92,7 @@ pub(super) fn config(
             max_learners: u64::try_from(values.int("max-learners")).unwrap_or(0),
             force_new_cluster: values.bool("force-new-cluster"),
             self_heal: values.bool("self-heal"),
+            strict_bootstrap: values.bool("strict-bootstrap") || values.bool("self-add"),
         },
         listen,
         security,

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kelson_raft::error::replacement_steps;
+use kelson_raft::removal::RemovalRecord;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::owner;
 use kelson_storage::disk::{Disk, DiskFile, SmallFile};
@@ -133,6 +134,7 @@ impl DataDir {
     fn remove_leftovers(&self) -> Result<(), String> {
         for (directory, name) in [
             (&self.member, BACKUP_CATALOG),
+            (&self.member, RemovalRecord::FILE),
             (&self.member, WAL_ID),
             (&self.wal, WAL_ID),
         ] {
@@ -164,7 +166,7 @@ impl DataDir {
         } = &*self;
         let (marker, snap) = (member.join("discard"), member.join("snap"));
         let mut files = Vec::from(["identity", "incarnations"].map(|name| member.join(name)));
-        files.extend([BACKUP_CATALOG, WAL_ID].map(|name| member.join(name)));
+        files.extend([BACKUP_CATALOG, RemovalRecord::FILE, WAL_ID].map(|name| member.join(name)));
         files.extend(names(&snap)?.iter().map(|name| snap.join(name)));
         // `--wal-dir` may be the root of a file system, or be shared with files that are not Kelson's.
         files.extend(
@@ -539,7 +541,8 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
 /// Whether `name` is that of a file that Kelson puts into a WAL directory, other than its lock.
 pub(crate) fn is_wal_file(name: &str) -> bool {
     let name = name.strip_suffix(".tmp").unwrap_or(name);
-    name == WAL_ID || is_segment(name.strip_prefix("spare-").unwrap_or(name))
+    let is_record_of_newest = name.starts_with("newest-") && name.ends_with(".wal");
+    name == WAL_ID || is_record_of_newest || is_segment(name.strip_prefix("spare-").unwrap_or(name))
 }
 
 /// Names of our own segments: `<16 hex>.wal`.

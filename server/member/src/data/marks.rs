@@ -4,14 +4,14 @@
 //! |---|---|
 //! | `known` | A peer has reported this member's cluster. Members that have lost their volumes look like founders to each other, and the survivor that knows better must be stopped before it is forced. |
 //! | `instance` | The `--self-add-instance` with which this directory was last a member. A removed pod restarts until it is deleted and must stay out, while a later pod on its volume must come back. |
-//! | `removed` | The member has learned of its removal, which its log need not show. Only its peers could tell it again, and its directory can outlive them. |
-//! | `was-removed` | The member has served again after its removal. Only members that `--force-new-cluster` has removed together can do that, and their data may lack what the forced member has acknowledged. `kelson leave` refuses it. |
+//! | `was-removed` | An operator has renamed the [`RemovalRecord`], so that the member starts again. Its data may lack what a forced member has acknowledged, so `kelson leave` refuses it. |
 //! | `restored` | The last `--restored` token, and whether the member resumed with it. |
 //!
 //! `kelson_raft::offline` reads the marks that a running node writes.
 
 use std::sync::Arc;
 
+use kelson_raft::removal::{Removal, RemovalRecord};
 use kelson_storage::disk::SmallFile;
 use kelson_storage::error::Fault;
 
@@ -19,7 +19,7 @@ use crate::config::Config;
 
 const KNOWN: &str = "known";
 const INSTANCE: &str = "instance";
-pub(crate) const REMOVED: &str = "removed";
+pub(crate) const REMOVED: &str = RemovalRecord::FILE;
 pub(crate) const WAS_REMOVED: &str = "was-removed";
 const RESTORED: &str = "restored";
 
@@ -82,28 +82,14 @@ impl<'c> Marks<'c> {
         self.set(INSTANCE, Some(instance))
     }
 
-    /// Whether the member has recorded its removal.
-    pub(crate) fn is_removed(&self) -> Result<bool, Fault> {
-        Ok(self.file(REMOVED).read()?.is_some())
+    /// Returns the removal that the member's node has recorded, if any.
+    pub(crate) fn removal(&self) -> Result<Option<Removal>, Fault> {
+        RemovalRecord::of(Arc::new(self.config.disk()), &self.config.data_dir).read()
     }
 
-    /// Sets what [`Self::is_removed`] returns.
-    pub(crate) fn set_removed(&self, is_removed: bool) -> Result<(), Fault> {
-        self.set(REMOVED, is_removed.then_some(""))
-    }
-
-    /// Records that a quorum has accepted the member. A removal no longer keeps it from starting, but is
-    /// remembered.
-    pub(crate) fn record_acceptance(&self) -> Result<(), Fault> {
-        if self.is_removed()? {
-            self.set(WAS_REMOVED, Some(""))?;
-        }
-        self.set_removed(false)
-    }
-
-    /// Forgets every removal, because an operator has chosen this member's data for a new cluster.
+    /// Forgets every removal, because an operator has forced a new cluster from this member's data.
     pub(crate) fn forget_removal(&self) -> Result<(), Fault> {
-        self.set_removed(false)?;
+        self.set(REMOVED, None)?;
         self.set(WAS_REMOVED, None)
     }
 

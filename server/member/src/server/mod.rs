@@ -60,7 +60,7 @@ use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::base::workers::{Pool, Workers};
 use crate::config::{Config, urls};
 use crate::data::data_dir::DataDir;
-use crate::data::marks::Marks;
+use crate::data::marks::{self, Marks};
 use crate::data::owner::follow_member;
 use crate::frontend::gateway::Gateway;
 use crate::frontend::http::member::Running;
@@ -145,10 +145,19 @@ enum Ending {
     DecideAgain(Option<Mark>),
 }
 
-/// Logs etcd's lines for a member that was removed. That is no failure: the process exits with code 0.
+/// Logs etcd's lines for a member that was removed, and what the operator can do. That is no failure: the
+/// process exits with code 0.
 fn log_removal(config: &Config) {
     warn!(error = %Fault::Removed, "server error");
     warn!("data-dir" = %config.data_dir.display(), "data-dir used by this member must be removed");
+    let path = |name| config.data_dir.join("member").join(name);
+    warn!(
+        "this member does not vote again on this data; to use it, replace it: see docs/recovery/member-down.md. If it was removed \
+         by a mistaken --force-new-cluster, keep the data instead: stop the forced member for good, rename {} to {}, and start \
+         this member",
+        path(marks::REMOVED).display(),
+        path(marks::WAS_REMOVED).display()
+    );
 }
 
 fn failed(cause: &ServerError) -> Exit {
@@ -246,10 +255,7 @@ impl Server {
             .self_add
             .as_ref()
             .map(|self_add| marks.set_instance(&self_add.instance));
-        let recorded = marks
-            .set_cluster_known(false)
-            .and(marks.record_acceptance())
-            .and(instance.transpose());
+        let recorded = marks.set_cluster_known(false).and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
         server.start_member_tasks(config, &context);
         if server.node.has_replica_flag() && !server.node.is_replica() {
@@ -408,10 +414,6 @@ impl Server {
                 return self.start_over(cause).await;
             }
             _ => return Ending::Exit(failed(&cause)),
-        }
-        // The peers still know of the removal if this fails.
-        if let Err(error) = Marks::of(&self.config).set_removed(true) {
-            warn!(%error, "cannot record this member's removal");
         }
         log_removal(&self.config);
         // It joins again only after a restart, which systemd's unit denies to the status 0.

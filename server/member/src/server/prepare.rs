@@ -64,8 +64,8 @@ pub(super) struct Preparation<'p> {
     first_asked: Option<Instant>,
     /// When `--self-add-rejoin-delay` ends.
     rejoins_at: Option<Instant>,
-    /// The tasks that respond to the other initial members, with `--self-add`, that this member has no data
-    /// either.
+    /// The tasks that respond to the other initial members, with `--strict-bootstrap`, that this member has
+    /// no data either.
     offers: JoinSet<()>,
     /// The last reason for waiting that was logged, and when.
     logged: Option<(String, Instant)>,
@@ -184,11 +184,6 @@ impl<'p> Preparation<'p> {
         let (marks, token) = (Marks::of(config), config.restored.as_deref().unwrap_or_default());
         match outcome {
             Outcome::Run | Outcome::Force => {
-                // A forced start clears the record of a removal now. Any other start keeps it until the
-                // cluster has accepted the member.
-                if matches!(outcome, Outcome::Force) {
-                    marks.forget_removal().map_err(failure)?;
-                }
                 return Ok(self
                     .claim()?
                     .recorded()
@@ -295,12 +290,14 @@ impl<'p> Preparation<'p> {
         Ok(())
     }
 
-    /// Determines the initial cluster. With `--self-add`, the initial members wait for each other before they
-    /// bootstrap, so this also starts responding to their requests.
+    /// Determines the initial cluster. With `--strict-bootstrap`, the initial members wait for each other
+    /// before they bootstrap, so this also starts responding to their requests.
     async fn begin_without_data(&mut self, disk: &Disk) -> Result<Bootstrap, ServerError> {
         let config = self.config;
         let initial = plan::initial_cluster(self.config).await.map_err(failure)?;
-        if self.config.self_add.is_some() && !config.cluster.joins_existing && disk.cluster == Evidence::None
+        if config.membership.strict_bootstrap
+            && !config.cluster.joins_existing
+            && disk.cluster == Evidence::None
         {
             let (cluster_id, member_id, timeout) =
                 (initial.cluster_id, initial.member_id, request_timeout(config));

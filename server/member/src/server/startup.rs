@@ -25,6 +25,7 @@ use crate::config::Config;
 use crate::config::tls_policy::Policy;
 use crate::data::copies;
 use crate::data::data_dir::DataDir;
+use crate::data::marks::Marks;
 use crate::frontend::http::wait::{Reason, Wait};
 use crate::frontend::http::{Endpoints, Surface};
 use crate::frontend::net::connection::{Http2Settings, Site, Stop};
@@ -193,6 +194,10 @@ pub(super) async fn start_node(
         None => return Ok(None),
     };
     host.node_started(&node);
+    // Only now, because the node may refuse the force.
+    if config.membership.force_new_cluster {
+        Marks::of(config).forget_removal()?;
+    }
     if !data_dir.recorded().is_some_and(|recorded| recorded.started) {
         data_dir.record(identity, true).map_err(ServerError::Start)?;
     }

@@ -101,14 +101,16 @@ async fn a_member_that_heals_itself_ends_the_key() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     for member in &mut members {
-        member.flags.push("--auth-token-ttl=6".to_owned());
+        member
+            .flags
+            .extend(["--auth-token-ttl=6", "--self-heal"].map(str::to_owned));
     }
     start_all(&mut members, KELSON, NEWEST_LEVEL).await;
     members[0].client().enable_auth(FIRST).await;
     let token = members[2].log_in(FIRST).await.unwrap();
     members[2].stop().await;
     members[2].wipe();
-    members[2].start(KELSON, &["--self-heal"]).await;
+    members[2].start(KELSON, &[]).await;
     let new = members[2].log_in(FIRST).await.unwrap();
     for member in &members {
         member.put(&new).await.unwrap();

@@ -446,7 +446,7 @@ block_etcd() {
   write_unit "$BLOCK" "$(print_block "$BLOCK")"
 }
 
-# A run starts a member that has learned of its removal only if the cluster lists it. The member renames that file in the same way.
+# A run starts a member that has learned of its removal only if the cluster lists it. The member refuses to start until that file is renamed.
 prepare_start() {
   prepare_directories
   block_etcd

@@ -43,7 +43,7 @@ pub(super) const KELSON_ONLY: &[&str] = &[
     "fairness", "client-failover", "client-failover-all-watches", "compression", "encryption-key-file",
     "encryption-key-command", "lease-checkpoint-interval", "quota-prefix-bytes", "compact-near-quota",
     "enable-status-page", "leader-priority", "witness", "replica", "self-heal", "self-add", "self-add-instance",
-    "self-add-rejoin-delay", "self-add-seeds", "restored", "auth-root-password-file", "audit-log",
+    "self-add-rejoin-delay", "self-add-seeds", "strict-bootstrap", "restored", "auth-root-password-file", "audit-log",
 ];
 
 /// The groups of `--help`, and their flags.
@@ -155,6 +155,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             "'new' bootstraps a cluster. 'existing' joins one, after 'kelson member add'."),
         flag("initial-cluster-token", Text, "etcd-cluster", Served,
             "Token from which the member and cluster ids are derived; use a unique one per cluster."),
+        flag("strict-bootstrap", Bool, "false", Served,
+            "Bootstrap a cluster only once all initial members respond, so that members that lost their data form none. Kelson only."),
         flag("advertise-client-urls", Urls, "http://localhost:2379", Served,
             "Client URLs that this member advertises; required with --listen-client-urls."),
         flag("strict-reconfig-check", Bool, "true", Served,
@@ -166,7 +168,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("replica", Bool, "false", Served,
             "Serve all requests while this member is a learner. It implies --initial-cluster-state=existing. Kelson only."),
         flag("self-heal", Bool, "false", Served,
-            "If the data directory is empty and the cluster knows this member, replace it by a new one. Kelson only."),
+            "If the data directory is empty and the cluster knows this member, replace it by a new one, and let peers do so. Kelson only."),
         flag("self-add", Bool, "false", Served,
             "With --self-heal and peer certificates, add this member if the cluster lacks it, and let peers do so. Kelson only."),
         flag("self-add-instance", Text, "", Served,

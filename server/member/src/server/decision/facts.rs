@@ -112,6 +112,8 @@ pub(crate) struct Flags {
     pub self_heal: bool,
     /// `--self-add`: a member that the cluster does not list adds itself.
     pub self_add: bool,
+    /// `--strict-bootstrap` or `--self-add`: a new cluster needs a response from every initial member.
+    pub strict_bootstrap: bool,
     /// Whether `--self-add-instance` is set.
     pub has_instance: bool,
     /// `--replica`, which implies `joins_existing`.

@@ -140,12 +140,13 @@ fn disks() -> Vec<Disk> {
 
 /// Returns the combinations of flags that the configuration accepts.
 fn all_flags() -> impl Iterator<Item = Flags> {
-    let flags = (0..32).map(|bits| Flags {
+    let flags = (0..48).map(|bits| Flags {
         joins_existing: bits & 1 != 0,
         forces: bits & 2 != 0,
         has_separate_wal: bits & 4 != 0,
-        self_heal: bits >> 3 >= 1,
-        self_add: bits >> 3 >= 2,
+        self_heal: (1..5).contains(&(bits >> 3)),
+        self_add: (2..4).contains(&(bits >> 3)),
+        strict_bootstrap: bits >> 3 >= 2,
         has_instance: bits >> 3 == 3,
         ..Flags::default()
     });
@@ -232,7 +233,14 @@ fn the_invariants_hold_for_all_facts() {
         let is_contradicted = matches!(disk.mark, Some(Mark::OldCopy(_) | Mark::OtherHistory(_)));
         let holds = match outcome {
             Outcome::Bootstrap => {
+                let mut states = peers.iter().flat_map(|peers| &peers.all).map(|peer| &peer.state);
+                let do_all_agree = states.all(|state| match state {
+                    PeerState::Member(view) => view.has_own_ids,
+                    other => matches!(other, PeerState::Empty),
+                });
+                let is_expected = any_view(facts, |view| view.has_quorum && view.has_own_ids);
                 disk.data == Data::None
+                    && (!flags.strict_bootstrap || do_all_agree || is_expected)
                     && disk.cluster == Evidence::None
                     && !is_shown
                     && !flags.joins_existing
@@ -390,6 +398,7 @@ fn a_member_without_data_starts_whenever_that_is_harmless() {
         joins_existing,
         self_heal,
         self_add,
+        strict_bootstrap: self_add,
         ..Flags::default()
     };
     let (plain, existing, healing, adding) = (
@@ -398,6 +407,10 @@ fn a_member_without_data_starts_whenever_that_is_harmless() {
         flags(false, true, false),
         flags(false, true, true),
     );
+    let strict = Flags {
+        strict_bootstrap: true,
+        ..Flags::default()
+    };
     let (own, member) = (Some(OWN.member_id), PeerState::Member);
     for (flags, state, expected) in [
         (&plain, PeerState::Silent("refused".into()), "Bootstrap"),
@@ -422,6 +435,11 @@ fn a_member_without_data_starts_whenever_that_is_harmless() {
         (&healing, member(view(true, Some(ADDED), false)), "Join"),
         (&healing, member(view(true, own, true)), "Replace"),
         (&healing, member(view(true, None, false)), "Wait(NotAMember"),
+        (&strict, PeerState::Empty, "Bootstrap"),
+        (&strict, member(view(false, own, false)), "Bootstrap"),
+        (&strict, PeerState::Silent("refused".into()), "Wait(NoPeer"),
+        (&strict, member(view(false, Some(ADDED), true)), "Wait(NotAMember"),
+        (&strict, member(view(false, own, true)), "Exit"),
         (&adding, PeerState::Empty, "Bootstrap"),
         (&adding, PeerState::Silent("refused".into()), "Wait(NoPeer"),
         (&adding, member(view(true, None, false)), "Add"),

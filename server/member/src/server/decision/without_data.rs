@@ -82,9 +82,10 @@ fn shows_cluster(Facts { flags, .. }: &Facts, peers: &Peers) -> bool {
 }
 
 /// Decides for a member that has no flag to join, and so can only bootstrap.
-fn as_initial_member(Facts { disk, flags, .. }: &Facts, peers: &Peers) -> Outcome {
+fn as_initial_member(facts: &Facts, peers: &Peers) -> Outcome {
+    let Facts { disk, flags, .. } = facts;
     if disk.cluster == Evidence::None {
-        return wait_for_etcd_peer(peers).unwrap_or(Outcome::Bootstrap);
+        return wait_for_etcd_peer(peers).unwrap_or_else(|| bootstrap(facts, peers));
     }
     let text = lost_state(peers.own.member_id, "a peer", "this data directory was empty");
     let text = if flags.forces {
@@ -172,15 +173,29 @@ fn as_joiner(facts: &Facts, peers: &Peers) -> Outcome {
     }
 }
 
-/// Decides for a member that may be starting a new cluster. With `--self-add`, silent peers are not enough
-/// evidence that the cluster is new, so every listed member must respond first.
+/// Decides for a member that may be starting a new cluster. With `--strict-bootstrap`, silent peers are not
+/// enough evidence that the cluster is new, so every listed member must respond first. A quorum that expects
+/// this member has bootstrapped the cluster already.
 fn bootstrap(facts: &Facts, peers: &Peers) -> Outcome {
+    let is_expected = peers.views().any(|(_, view)| view.has_quorum && view.has_own_ids);
+    if !facts.flags.strict_bootstrap || is_expected {
+        return Outcome::Bootstrap;
+    }
+    if let Some((url, _)) = peers.views().find(|(_, view)| view.supersedes()) {
+        let text = format!(
+            "{url} belongs to a cluster that this member would not bootstrap with, and this data directory is empty. Start \
+             this member on the data directory that it last ran on, or run `kelson member add` and start it with \
+             --initial-cluster-state=existing. If a new cluster is wanted, stop that peer and empty its data directory"
+        );
+        return Outcome::Wait(Reason::NotAMember, problem(Remedy::OwnDirectoryOrReplace, text));
+    }
     let is_missing = |state: &PeerState| matches!(state, PeerState::Silent(_) | PeerState::Joining);
-    match facts.flags.self_add && peers.all.iter().any(|peer| is_missing(&peer.state)) {
+    match peers.all.iter().any(|peer| is_missing(&peer.state)) {
         true => wait_for_peers(
             peers,
-            "with --self-add, a new cluster needs every member of --initial-cluster",
-            "",
+            "this data directory is empty, and a new cluster needs every member of --initial-cluster",
+            ". Start them all, with the same --initial-cluster and --initial-cluster-token. If the cluster has run before, \
+             check that the data directory is mounted",
         ),
         false => Outcome::Bootstrap,
     }

@@ -80,12 +80,17 @@ pub(in crate::server) fn claimed(config: &Config, data_dir: &DataDir) -> Result<
     })
 }
 
-/// Whether this start respects a recorded removal without asking the peers. That is so only with
-/// `--self-add-instance`, and without `--force-new-cluster`. Any other start contacts its peers, and may make
-/// the directory a member again.
-fn obeys_removal(config: &Config) -> bool {
+/// Returns the mark of a recorded removal, if the flags let the member return under a new id. Otherwise the
+/// decision has nothing to choose: the node refuses to start, unless it is forced.
+fn removal(config: &Config) -> Result<Option<Mark>, Fault> {
     let flags = super::flags(config);
-    flags.has_instance && !flags.forces
+    Ok(match Marks::of(config).removal()? {
+        Some(removal) if removal.was_empty && flags.joins() => {
+            Some(Mark::RefusedEmpty(Fault::Removed.to_string()))
+        }
+        Some(_) if flags.has_instance && !flags.forces => Some(Mark::Removed),
+        _ => None,
+    })
 }
 
 /// Returns the member's records of its own and its peers' earlier runs. They are empty if they cannot be
@@ -97,8 +102,8 @@ pub(in crate::server) fn records(config: &Config) -> Records {
 /// Returns the problem that an earlier run recorded in the directory, if there is one.
 fn mark(config: &Config) -> Result<Option<Mark>, Fault> {
     let (disk, member) = (Arc::new(config.disk()), config.data_dir.join("member"));
-    if obeys_removal(config) && Marks::of(config).is_removed()? {
-        return Ok(Some(Mark::Removed));
+    if let Some(mark) = removal(config)? {
+        return Ok(Some(mark));
     }
     match offline::refuse_outvoted(disk.clone(), &config.data_dir) {
         Err(fault @ Fault::Unusable { .. }) => return Ok(Some(Mark::Diverged(fault.to_string()))),

@@ -15,6 +15,7 @@ pub(super) fn flags(config: &Config) -> Flags {
         joins_existing: config.cluster.joins_existing,
         self_heal: config.membership.self_heal,
         self_add: config.self_add.is_some(),
+        strict_bootstrap: config.membership.strict_bootstrap,
         has_instance: (config.self_add.as_ref()).is_some_and(|self_add| !self_add.instance.is_empty()),
         replica: config.has_replica_flag,
         forces: config.membership.force_new_cluster,

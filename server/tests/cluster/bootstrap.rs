@@ -1,0 +1,68 @@
+//! Which initial members a new cluster needs, with and without `--strict-bootstrap`.
+
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
+
+const STRICT: &str = "--strict-bootstrap";
+const WAITS: &str = "a new cluster needs every member of --initial-cluster";
+
+#[tokio::test]
+async fn by_default_a_majority_bootstraps_a_cluster() {
+    let mut cluster = Members::prepared(&kelson(), &[]);
+    cluster.spawn(0);
+    cluster.spawn(1);
+    cluster.wait_until_healthy().await;
+    cluster.client(0).put("k", "v").await;
+}
+
+#[tokio::test]
+async fn a_strict_bootstrap_waits_for_the_last_member_and_a_restart_does_not() {
+    let mut cluster = Members::prepared(&kelson(), &[STRICT]);
+    for member in [0, 1] {
+        cluster.spawn(member);
+        cluster[member].logs(WAITS).await;
+    }
+    cluster[1].logs("it has no data either").await;
+    cluster.spawn(2);
+    cluster.wait_until_healthy().await;
+    cluster.client(2).put("k", "v").await;
+
+    (0..MEMBERS).for_each(|member| cluster.kill(member));
+    cluster.spawn(0);
+    cluster.spawn(1);
+    cluster.wait_until_healthy().await;
+    assert_eq!(cluster.client(0).get("k").await.expect("the key").value, "v");
+}
+
+#[tokio::test]
+async fn a_strict_cluster_starts_with_one_member_and_grows() {
+    let mut cluster = Members::start_single(&[STRICT]).await;
+    cluster.add(0, 1).await;
+    cluster.start_voter(1).await;
+    cluster.client(1).put("k", "v").await;
+}
+
+#[tokio::test]
+async fn an_emptied_majority_bootstraps_nothing_and_returns_on_its_volumes() {
+    let mut cluster = Members::start_light(&kelson(), &[STRICT]).await;
+    cluster.client(0).put("k", "v").await;
+    (0..MEMBERS).for_each(|member| cluster.kill(member));
+    let volumes = [0, 1].map(|member| cluster.data(member).to_owned());
+    for member in [0, 1] {
+        cluster[member].data_dir.set_extension("unmounted");
+        cluster[member].start(&kelson(), &[]);
+        cluster[member].logs(WAITS).await;
+    }
+    cluster[1].logs("it has no data either").await;
+
+    cluster.spawn(2);
+    for (member, volume) in volumes.into_iter().enumerate() {
+        assert_eq!(cluster.exit_code(member).await, Some(1));
+        let log = cluster.log(member);
+        assert!(log.contains("has already been bootstrapped") && !log.contains("starting local member"));
+        cluster[member].data_dir = volume;
+    }
+    cluster.spawn_all();
+    cluster.wait_until_healthy().await;
+    assert_eq!(cluster.client(0).get("k").await.expect("the key").value, "v");
+}
