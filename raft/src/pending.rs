@@ -3,6 +3,10 @@
 //! The queue tracks which caller waits for each sequence number, which commands must be sent or resent, and
 //! which have timed out. All commands have the same timeout, so they expire in the order in which they were
 //! proposed. [`crate::forward`] follows a command through a leader change, with an example.
+//!
+//! A command whose caller has given up is *abandoned*. It is sent only if that happens at once, as for a
+//! client that writes and disconnects. Later it could undo what its client has done since: an abandoned
+//! Unlock would release that client's next lock.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -50,6 +54,8 @@ pub(crate) struct PendingProposals {
     bytes: usize,
     /// Sequence number of the next command to send; everything below has been sent to the present leader.
     unsent: u64,
+    /// The commands below this sequence number have been sent before, or have had to wait for the leader.
+    late_below: u64,
     /// Whether a command has completed, or is known to have reached the leader, since the last call of
     /// [`PendingProposals::is_stuck`].
     progressed: bool,
@@ -66,6 +72,7 @@ impl PendingProposals {
             slots: VecDeque::new(),
             bytes: 0,
             unsent: 1,
+            late_below: 1,
             progressed: false,
             last_progress: None,
         }
@@ -172,17 +179,26 @@ impl PendingProposals {
     }
 
     /// Returns up to `commands` commands, of about `bytes` bytes in total, that have not been sent to the
-    /// current leader, and marks them as sent.
+    /// current leader, and marks them as sent. It drops those that are late and abandoned.
     pub(crate) fn take_unsent(&mut self, commands: usize, bytes: usize) -> Vec<Bytes> {
         self.unsent = self.unsent.max(self.low);
         let mut taken = Vec::new();
         let mut total = 0;
         let skip = usize::try_from(self.unsent - self.low).unwrap_or(usize::MAX);
-        for slot in self.slots.iter().skip(skip) {
+        for slot in self.slots.iter_mut().skip(skip) {
             if taken.len() >= commands || (total >= bytes && !taken.is_empty()) {
                 break;
             }
+            let is_late = self.unsent < self.late_below;
             self.unsent += 1;
+            if slot
+                .answer
+                .take_if(|answer| is_late && answer.is_closed())
+                .is_some()
+            {
+                self.bytes -= plain_bytes(&slot.bytes);
+                slot.bytes = Bytes::new();
+            }
             if slot.answer.is_some() {
                 total += slot.bytes.len();
                 taken.push(slot.bytes.clone());
@@ -195,6 +211,7 @@ impl PendingProposals {
             self.unsent <= self.next_id().0.seq,
             "a command that does not exist counts as sent"
         );
+        self.drop_answered();
         taken
     }
 
@@ -221,6 +238,12 @@ impl PendingProposals {
             kelson_storage::cover!("commands_sent_again");
         }
         self.unsent = self.low;
+        self.mark_late();
+    }
+
+    /// Records that every pending command has had to wait for the leader.
+    pub(crate) fn mark_late(&mut self) {
+        self.late_below = self.next_id().0.seq;
     }
 
     /// Whether a command has been pending for longer than `timeout` while none has completed. After returning
@@ -237,6 +260,7 @@ impl PendingProposals {
             .is_none_or(|last| now.duration_since(last) > timeout);
         let stuck = quiet && now.duration_since(oldest.since) > timeout;
         if stuck {
+            self.mark_late();
             self.last_progress = Some(now);
         }
         stuck
@@ -344,6 +368,33 @@ mod tests {
         pending.resend_all();
         assert_eq!(pending.take_unsent(9, 1000), ["1", "3", "4"]);
         assert!(pending.take_unsent(9, 1000).is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_abandoned_command_is_sent_at_once_or_never() {
+        let now = Instant::now();
+        let mut pending = PendingProposals::new(7, 1);
+        drop(propose(&mut pending, now));
+        let (awaited, _wait) = propose(&mut pending, now);
+        assert_eq!(pending.take_unsent(9, 1000), ["1", "2"]);
+        pending.resend_all();
+        assert_eq!(pending.take_unsent(9, 1000), ["2"]);
+        assert_eq!(
+            pending.next_id().1,
+            awaited.seq,
+            "the low mark has passed the first"
+        );
+
+        drop(propose(&mut pending, now));
+        pending.mark_late();
+        drop(propose(&mut pending, now));
+        assert_eq!(pending.take_unsent(9, 1000), ["4"]);
+
+        // The connection has had no capacity for this one.
+        drop(propose(&mut pending, now));
+        assert!(pending.is_stuck(now + Duration::from_secs(2), Duration::from_secs(1)));
+        assert!(pending.take_unsent(9, 1000).is_empty());
+        assert_eq!(pending.bytes(), 2);
     }
 
     #[tokio::test(start_paused = true)]

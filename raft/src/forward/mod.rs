@@ -3,8 +3,9 @@
 //!
 //! One task, [`Forwarder::run`], follows the current leader. If that is this member, it hands requests
 //! directly to [`crate::leader`]. Otherwise it sends them over the standing connection to the leader.
-//! When the leader changes or the connection breaks, it resends everything that has no outcome; apply drops
-//! duplicate commands. It also enforces the request deadlines.
+//! When the leader changes or the connection breaks, it resends everything that has no outcome, except the
+//! commands whose callers have given up; apply drops duplicate commands. It also enforces the request
+//! deadlines.
 //!
 //! The requests wait in three queues: commands in [`crate::pending`], linearizable reads in [`reads`], and
 //! lease calls in [`calls`]. [`ability`] decides whether this member can serve them at all. [`receipt`]
@@ -390,6 +391,7 @@ impl Forwarder {
                 }
             }
         };
+        self.pending.lock().mark_late();
         let mut frames = session.subscribe();
         let mut receipt = Receipt::default();
         let forwarding = async {
