@@ -61,6 +61,8 @@ archive:
 
 # After restoring snapshots of all volumes: a text that this release has not used before.
 restored: ""
+# With each new `restored`: the revision at which the cluster continues, above all that clients have seen.
+restoredRevision: ""
 
 restore:
   # The revision of the last restore. It selects the StatefulSet and its volumes, so keep it for good.

@@ -110,7 +110,7 @@ class Site:
         for host in self.hosts:
             lines = self.workstation.run(f"ETCDCTL_ENDPOINTS=https://{host.address}:2379 kelson get /app/ --prefix").split()
             assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.written, (host.name, lines, self.written)
-            assert not re.search("FORCE|RESTORED|STATE=new", host.run("cat /etc/kelson/kelson.env")), "a setting was left behind"
+            assert not re.search("FORCE|RESTORED|NEW_REVISION|STATE=new", host.run("cat /etc/kelson/kelson.env")), "a setting was left behind"
             assert not host.run("find /etc/kelson /var/lib/kelson -maxdepth 1 -type f -perm /o=r")
             check_service_journal(host)
         expect("permission denied", self.fails("ETCDCTL_CERT=app.crt ETCDCTL_KEY=app.key kelson get /other"))
@@ -484,11 +484,14 @@ def test_restore_from_copies(site):
     for host in site.hosts:
         host.run("systemctl stop kelson; cp -a /var/lib/kelson /var/lib/copy; systemctl start kelson")
     site.workstation.run("kelson put /app/after-the-copies 1")
+    seen = site.revision()
+    revision = site.follow("Restore all members from copies 2").split()[-1]
     for host in site.hosts:
-        host.run("systemctl stop kelson; rm -r /var/lib/kelson; mv /var/lib/copy /var/lib/kelson; TOKEN=today")
+        host.run(f"systemctl stop kelson; rm -r /var/lib/kelson; mv /var/lib/copy /var/lib/kelson; NEW_REVISION={revision}")
     assert len(re.findall(r"last T\d+-\d+", site.follow("Restore all members from copies 1"))) == len(site.hosts)
-    site.follow("Restore all members from copies 2")
     site.follow("Restore all members from copies 3")
+    site.follow("Restore all members from copies 4")
+    assert site.revision() >= int(revision) > seen
     site.finish()
 
 

@@ -111,12 +111,14 @@ def test_numbers_reach_flags_and_variables_as_digits():
     assert "--new-revision=3100000000000\n" in text
     values = {
         "restored": 20261229,
+        "restoredRevision": 3200000000000,
         "extraEnv": [{"name": "ETCD_QUOTA_BACKEND_BYTES", "value": 8589934592}],
         "podSecurityContext": {"runAsUser": 1000680000},
         "resources": {"limits": {"memory": 4294967296}},
     }
     text = "".join(pods(values).values())
     assert '"--restored=20261229"' in text
+    assert '"--new-revision=3200000000000"' in text
     assert text.count('value: "8589934592"') == 2
     assert not re.search(r"\de\+\d", text)
 

@@ -45,6 +45,19 @@ pub struct BootstrapMember {
     pub peer_urls: Vec<String>,
 }
 
+/// The revision at which a cluster continues after a recovery that may have lost writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RecoveryRevision {
+    /// Above all that clients can have seen, by the clock. Several restored voters refuse to start, because
+    /// their clocks differ.
+    #[default]
+    ByClock,
+    /// `--new-revision`.
+    Given(u64),
+    /// `--keep-revision`: the revision of the surviving data, with its history.
+    Kept,
+}
+
 /// The settings of a node. They do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -84,6 +97,8 @@ pub struct NodeConfig {
     pub joined: bool,
     /// Makes this member the only one of its cluster at startup, with all entries that its log holds.
     pub force_new_cluster: bool,
+    /// The revision after a forced start, and after a restore from copies.
+    pub recovery_revision: RecoveryRevision,
     /// Whether changes that would endanger the quorum are refused.
     pub strict_reconfig_check: bool,
     /// Maximum number of learners. Voters that are still catching up do not count.
@@ -136,6 +151,7 @@ impl Default for NodeConfig {
             warning_apply_duration: Duration::from_millis(100),
             joined: false,
             force_new_cluster: false,
+            recovery_revision: RecoveryRevision::default(),
             strict_reconfig_check: true,
             max_learners: 1,
             advertised_urls: Vec::new(),

@@ -162,7 +162,7 @@ async fn every_key_survives_the_leaders_death_and_a_restore() {
     for member in &site.members {
         member.wipe();
         let line = "backup.db --encryption-key-file=files/data.keys";
-        member.restore(Path::new(KELSON), line).unwrap();
+        member.restore_unchanged(Path::new(KELSON), line).unwrap();
     }
     site.start_members().await;
     site.assert_serves(&listing);

@@ -1,6 +1,40 @@
-//! The two kinds of position: [`Revision`] in the key history, and [`LogPosition`] in the Raft log.
+//! The two kinds of position: [`Revision`] in the key history, and [`LogPosition`] in the Raft log. Also
+//! the revision at which a recovered cluster starts.
 
 use std::fmt;
+
+/// The first revision with 15 digits. Lua's JSON library writes numbers with 14, so its clients would compare
+/// and watch with rounded revisions.
+pub const LONG_REVISION: u64 = 100_000_000_000_000;
+
+/// The Unix time at which [`clock_revision`] is 0, in microseconds: the start of 2026 in UTC.
+const EPOCH_MICROSECONDS: u64 = 1_767_225_600_000_000;
+
+/// Revisions that a recovery leaves for lost writes if the clock is behind. That covers a week at 1,600 per
+/// second.
+const LOST_REVISIONS_MAX: u64 = 1_000_000_000;
+
+/// Returns the revision for the Unix time `microseconds`. It rises by 100,000 per second, which is faster
+/// than a cluster's, and has 14 digits until 2057. If `floor`, the cluster's revision so far, has more
+/// digits, the result is `microseconds` itself.
+pub fn clock_revision(microseconds: u64, floor: u64) -> u64 {
+    match floor {
+        LONG_REVISION.. => microseconds,
+        _ => microseconds.saturating_sub(EPOCH_MICROSECONDS) / 10,
+    }
+}
+
+/// Returns the revision at which a recovery at the Unix time `microseconds` starts. `known` is the highest
+/// revision of the surviving data.
+///
+/// Only a clock also exceeds the revisions that the data knows nothing of: those of lost members, and those
+/// of an earlier recovery from the same data. A fixed gap stands in for a clock that is behind.
+pub fn recovery_revision(microseconds: u64, known: u64) -> u64 {
+    match clock_revision(microseconds, known) {
+        by_clock if by_clock > known => by_clock,
+        _ => known.saturating_add(LOST_REVISIONS_MAX),
+    }
+}
 
 /// A place in key history. `main` grows by one per changing command, `sub` counts the changes inside it.
 ///
@@ -64,6 +98,23 @@ impl fmt::Display for LogPosition {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_clock_has_fourteen_digits_until_2057_and_never_falls_below_a_longer_revision() {
+        let start_of_2057 = 2_745_532_800_000_000;
+        assert!(clock_revision(start_of_2057, 1) < LONG_REVISION);
+        assert_eq!(clock_revision(EPOCH_MICROSECONDS + 1_000_000, 1), 100_000);
+        assert_eq!(clock_revision(0, 1), 0);
+        assert_eq!(clock_revision(start_of_2057, EPOCH_MICROSECONDS), start_of_2057);
+    }
+
+    #[test]
+    fn a_recovery_follows_the_clock_unless_that_is_behind() {
+        let now = EPOCH_MICROSECONDS + 1_000_000;
+        assert_eq!(recovery_revision(now, 99_999), 100_000);
+        assert_eq!(recovery_revision(now, 100_000), 100_000 + LOST_REVISIONS_MAX);
+        assert_eq!(recovery_revision(0, 7), 7 + LOST_REVISIONS_MAX);
+    }
 
     #[test]
     fn byte_order_is_history_order() {

@@ -33,6 +33,9 @@ impl Unstarted {
         let mut command = Command::new(tool);
         command.args(["snapshot", "restore"]).arg(snapshot);
         command.args(self.launch.identity());
+        // etcd's tools keep the revision by default, and the checks need the history.
+        let is_of_etcd = tool.ends_with("etcdutl") || tool.ends_with("etcdctl");
+        command.args((!is_of_etcd).then_some("--keep-revision"));
         command
     }
 

@@ -77,7 +77,9 @@ impl Cluster {
         succeed(&mut self.members[0].export_command(&snapshot)?).await?;
         let copy = launch.alone("restored")?;
         let mut restore = Command::new(&launch.binary);
-        restore.args(["snapshot", "restore"]).arg(&snapshot);
+        restore
+            .args(["snapshot", "restore", "--keep-revision"])
+            .arg(&snapshot);
         succeed(restore.args(copy.identity())).await?;
         std::fs::remove_file(&snapshot)?;
         let server = Server::spawn(copy)?;

@@ -44,6 +44,9 @@ spec:
         {{- end }}
         {{- with .Values.restored }}
         - {{ print "--restored=" (include "kelson.text" .) | quote }}
+        {{- with $.Values.restoredRevision }}
+        - {{ print "--new-revision=" (include "kelson.text" .) | quote }}
+        {{- end }}
         {{- end }}
         - --self-heal
         - --self-add

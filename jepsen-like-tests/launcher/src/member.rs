@@ -146,6 +146,15 @@ impl Member {
         outcome(&mut self.restoring(tool, line))
     }
 
+    /// As [`Member::restore`], and keeps the snapshot's revision and history, as etcd's tools do by default.
+    pub fn restore_unchanged(&self, tool: &Path, line: &str) -> Result<String, String> {
+        let is_of_etcd = tool.ends_with("etcdutl") || tool.ends_with("etcdctl");
+        outcome(
+            self.restoring(tool, line)
+                .args((!is_of_etcd).then_some("--keep-revision")),
+        )
+    }
+
     fn log_path(&self) -> PathBuf {
         self.scratch.join(format!("{}.log", self.name))
     }

@@ -12,9 +12,10 @@ use kelson_member::api::router::{Router, testing};
 use kelson_member::api::services::{Limits, ServiceContext};
 use kelson_member::lease::LeaseKeeper;
 use kelson_member::watch::{WatchHub, WatchOptions};
-use kelson_raft::config::{BootstrapMember, NodeConfig};
+use kelson_raft::config::{BootstrapMember, NodeConfig, RecoveryRevision};
 use kelson_raft::environment::Environment;
 use kelson_raft::node::Node;
+use kelson_raft::offline::{declare_restored, request_raise};
 use kelson_raft::runtime::executor::{Executor, Tasks};
 use kelson_raft::runtime::sim_process::SimProcess;
 use kelson_storage::auth::{Actor, ROOT};
@@ -107,6 +108,8 @@ struct Slot {
     has_moved: bool,
     /// Whether its next start has `--force-new-cluster`.
     is_forced: bool,
+    /// Its `--new-revision`.
+    recovery_revision: RecoveryRevision,
     /// The member's disk, which persists across restarts.
     disk: FaultyDisk,
     /// The member's own disk, while `disk` is an empty one or an old copy.
@@ -170,6 +173,7 @@ impl Cluster {
                 },
                 has_moved: false,
                 is_forced: false,
+                recovery_revision: RecoveryRevision::default(),
                 disk: FaultyDisk::new(),
                 own_disk: None,
                 has_refused: false,
@@ -252,6 +256,16 @@ impl Cluster {
     /// Gives the member's next start `--force-new-cluster`.
     pub(super) fn force_next_start(&self, member: u64) {
         self.slot(member).lock().is_forced = true;
+    }
+
+    /// Gives a member without a process the disk `copy`, and does what `--restored` with `--new-revision`
+    /// does before the node starts.
+    pub(super) fn resume_from(&self, member: u64, copy: FaultyDisk, revision: u64) {
+        let (disk, data_dir) = (Arc::new(copy.clone()), self.config(member).data_dir);
+        request_raise(disk.clone(), &data_dir).expect("the disk has no fault");
+        declare_restored(disk, &data_dir).expect("the disk has no fault");
+        let mut slot = self.slot(member).lock();
+        (slot.disk, slot.recovery_revision) = (copy, RecoveryRevision::Given(revision));
     }
 
     /// Whether [`Self::heal`] has been called.
@@ -401,6 +415,7 @@ impl Cluster {
         let mut config = self.config(member);
         config.advertised_urls = config.listen_peer.clone();
         config.force_new_cluster = std::mem::take(&mut self.slot(member).lock().is_forced);
+        config.recovery_revision = self.slot(member).lock().recovery_revision;
         config.joined = member > self.inner.plan.members;
         config.strict_reconfig_check = self.inner.is_strict.load(Ordering::Relaxed);
         config.leader_priority = self.inner.plan.priority_of(member);

@@ -67,6 +67,11 @@ impl Invariants {
         self.shared.lock().snapshot_installs
     }
 
+    /// Forgets what was applied, because a recovery is about to give up writes.
+    pub fn forget_applied(&self) {
+        self.shared.lock().applied.clear();
+    }
+
     /// Somebody takes `leader` for the leader of `term`. Whether that is news.
     pub fn leader(&self, witness: u64, term: u64, leader: u64) -> bool {
         if leader == 0 {

@@ -163,8 +163,37 @@ impl Script {
 
     /// As [`Script::start`], with `--force-new-cluster`.
     pub async fn force(&self, member: u64) {
-        self.cluster.force_next_start(member);
+        self.begin_force(member);
         self.start(member).await;
+    }
+
+    /// As [`Script::force`], without the wait.
+    pub fn begin_force(&self, member: u64) {
+        self.cluster.inner.invariants.forget_applied();
+        self.cluster.force_next_start(member);
+        self.cluster.start(member);
+    }
+
+    /// Returns a copy of the disk of `member`, as a snapshot of its volume would.
+    pub fn copy_disk(&self, member: u64) -> FaultyDisk {
+        self.cluster.copy_disk(member)
+    }
+
+    /// Starts `member`, whose process has ended, on `copy` with `--restored` and `--new-revision`.
+    pub fn begin_restore(&self, member: u64, copy: FaultyDisk, revision: u64) {
+        self.cluster.inner.invariants.forget_applied();
+        self.cluster.resume_from(member, copy, revision);
+        self.cluster.start(member);
+    }
+
+    /// Cuts the power of `member` in its `nth` next call to its disk. The member then restarts.
+    pub fn cut_power_in_call(&self, member: u64, nth: u64) {
+        self.cluster.cut_power_in_call(member, nth);
+    }
+
+    /// Returns the node of `member`, if that serves.
+    pub fn node(&self, member: u64) -> Option<Node> {
+        self.cluster.node(member)
     }
 
     /// Starts the process of `member`, which was removed, and so may exit.

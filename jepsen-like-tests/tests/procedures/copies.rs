@@ -1,6 +1,8 @@
 //! `docs/recovery/disk-snapshots.md`. Deleting `member/incarnations`, as releases before
 //! 0.4.0 need, is tested beside `--restored`.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use rand::RngExt;
 
 use crate::procedures::drill::{ALL, Drill, seeds};
@@ -53,16 +55,25 @@ fn delete_records(drill: &Drill, member: usize) {
 
 async fn restore(drill: &mut Drill, copies: &Copies, members: &[usize]) {
     drill.stop_and_lose(&ALL, copies.floor).await;
-    let flag = new_token(drill);
+    let (flag, revision) = (new_token(drill), new_revision());
     for member in members {
         drill.copy_in(*member, &format!("copy-{member}"));
-        drill.cluster.set_flags(*member, &[&flag]);
+        drill.cluster.set_flags(*member, &[&flag, &revision]);
     }
 }
 
 /// Returns `--restored` with a token that no member has seen.
 fn new_token(drill: &mut Drill) -> String {
     format!("--restored={}", drill.rng.random::<u64>())
+}
+
+/// Returns `--new-revision` with a revision far above that of every earlier call.
+fn new_revision() -> String {
+    static RESTORES: AtomicU64 = AtomicU64::new(1);
+    format!(
+        "--new-revision={}000000000",
+        RESTORES.fetch_add(1, Ordering::Relaxed)
+    )
 }
 
 /// Requires that at most the newest copy is refused, and replaces it then.
@@ -199,10 +210,10 @@ async fn with_the_flag_forgotten_on_one_member_and_then_renewed_on_all() {
         let copies = take_copies(&mut drill).await;
         let [forgotten, middle, newest] = copies.members;
         restore(&mut drill, &copies, &ALL).await;
-        let flag = new_token(&mut drill);
+        let (flag, revision) = (new_token(&mut drill), new_revision());
         drill.cluster.set_flags(forgotten, &[]);
         for member in [newest, middle] {
-            drill.restart_with(member, &[&flag]).await;
+            drill.restart_with(member, &[&flag, &revision]).await;
         }
         drill.write_through_all(&[middle, newest]).await;
         drill.spawn(forgotten);
@@ -214,7 +225,7 @@ async fn with_the_flag_forgotten_on_one_member_and_then_renewed_on_all() {
         let flag = new_token(&mut drill);
         for member in ALL {
             drill.stop(member).await;
-            drill.cluster.set_flags(member, &[&flag]);
+            drill.cluster.set_flags(member, &[&flag, "--keep-revision"]);
         }
         drill.spawn_in_any_order(&ALL).await;
         drill.finish().await;

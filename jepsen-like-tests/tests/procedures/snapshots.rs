@@ -61,7 +61,7 @@ fn replacement(drill: &Drill, member: usize, named: usize, file: &Path, token: &
 /// too often.
 async fn restore_to_an_empty_directory(drill: &mut Drill, member: usize, file: &Path) {
     drill.wipe(member);
-    let tool = restore(drill, member, member, file, &[NEW_TOKEN]);
+    let tool = restore(drill, member, member, file, &[NEW_TOKEN, "--keep-revision"]);
     let is_killed = tool.sometimes_kill(drill).await;
     if let Err(error) = tool.run().await {
         assert!(is_killed && error.contains("not empty"), "{error}");

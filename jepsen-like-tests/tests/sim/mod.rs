@@ -15,6 +15,7 @@ use kelson_jepsen::sim;
 use kelson_jepsen::sim::network::LinkQuality;
 use kelson_jepsen::sim::plan::{FaultKind, Plan};
 
+mod abandoned;
 mod archive;
 mod availability;
 mod failover;
@@ -25,6 +26,7 @@ mod incidents;
 mod leases;
 mod links;
 mod priorities;
+mod recoveries;
 mod regressions;
 mod removals;
 mod replicas;

@@ -13,6 +13,9 @@
 //!   differing state does not make any other member stop (`node/consistency.rs`).
 //! * The leader of the restored cluster sets a new history id (`history.rs`), which separates two restores
 //!   from the same copies.
+//!
+//! Before all that, a voter raises its revision (`node/recovery/raise.rs`), which moves its state to a log
+//! position of its own ([`raised_position`]).
 
 use kelson_storage::revision::LogPosition;
 
@@ -40,4 +43,58 @@ pub(crate) fn lies_between(earlier: LogPosition, later: LogPosition) -> bool {
 /// Whether a cluster was restored between its term `earlier` and its term `later`.
 pub fn is_restored_between(earlier: u64, later: u64) -> bool {
     later.saturating_sub(earlier) >= TERMS_SKIPPED_MIN
+}
+
+/// The minimum number of terms between the end of a copy and its raised state; the maximum is twice as many.
+/// It exceeds the number of elections between two copies, and stays far below [`TERMS_SKIPPED_MIN`], so that
+/// no raised copy wins an election against an entry that was written after a restore.
+const TERMS_RAISED_MIN: u64 = 1 << 17;
+
+/// Returns the log position of a copy that ends at `end`, once its revision is raised to `revision`.
+///
+/// Equal copies that were raised alike get the same position, and have the same state. Copies of different
+/// ages keep their order, and the older one needs a snapshot. A copy that was raised to another revision, or
+/// not at all, is in another term, so Raft does not take its state for the same.
+pub(crate) fn raised_position(end: LogPosition, revision: u64) -> LogPosition {
+    // A prime, so that revisions that differ by a round number get different terms.
+    const SPREAD: u64 = TERMS_RAISED_MIN - 1;
+    LogPosition {
+        term: end.term.saturating_add(TERMS_RAISED_MIN + revision % SPREAD),
+        index: end.index + 1,
+    }
+}
+
+/// Whether `position` is a [`raised_position`] of a copy that ends at `end`.
+pub(crate) fn is_raised_from(end: LogPosition, position: LogPosition) -> bool {
+    let skipped = position.term.saturating_sub(end.term);
+    position.index == end.index + 1 && (TERMS_RAISED_MIN..2 * TERMS_RAISED_MIN).contains(&skipped)
+}
+
+/// Whether a restore or a raise has parted two states at one log index, which are of the terms `one` and
+/// `other`. Their hashes then differ without any fault.
+pub(crate) fn are_parted(one: u64, other: u64) -> bool {
+    // The copy that was raised can be some elections older than the other state.
+    one.abs_diff(other) >= TERMS_RAISED_MIN / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn raised_copies_keep_their_order_and_lose_to_every_entry_after_a_restore() {
+        let at = |term, index| LogPosition { term, index };
+        let copies = [at(3, 40), at(3, 41), at(5, 39)];
+        for revision in [2, 131_070, 3_200_000_000_000] {
+            let raised = copies.map(|end| raised_position(end, revision));
+            assert!(raised.is_sorted_by(|older, newer| older < newer));
+            assert!(raised[2].term < term_after(copies[0].term, 0));
+            for (end, position) in copies.into_iter().zip(raised) {
+                assert!(is_raised_from(end, position) && !is_raised_from(end, end));
+                assert!(!is_raised_from(end, at(term_after(end.term, 0), position.index)));
+                assert!(are_parted(position.term, copies[2].term));
+                assert_ne!(position, raised_position(end, revision + 100_000));
+            }
+        }
+    }
 }

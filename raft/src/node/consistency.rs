@@ -109,9 +109,7 @@ impl ConsistencyCheck {
             }
             // States that a restore has parted are not comparable. The leader's log stops the member that is
             // ahead.
-            others.retain(|(_, (term, _))| {
-                !restore::is_restored_between(at.term.min(*term), at.term.max(*term))
-            });
+            others.retain(|(_, (term, _))| !restore::are_parted(at.term, *term));
             let verdict = evaluate(
                 (at.term, hash),
                 peers.len() < voters.len(),

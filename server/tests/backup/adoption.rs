@@ -314,7 +314,9 @@ async fn a_survivor_is_adopted_alone_with_force_new_cluster() {
     let expected = state(&members[0]).await;
     members.iter_mut().for_each(Member::kill);
     start_all(&mut members[..1], &kelson(), &["--force-new-cluster"]).await;
-    assert_eq!(state(&members[0]).await, expected);
+    let forced = state(&members[0]).await;
+    assert_eq!((forced.keys, forced.leases), (expected.keys, expected.leases));
+    assert!(forced.compact_revision > expected.revision);
 }
 
 #[tokio::test]

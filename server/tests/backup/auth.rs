@@ -122,7 +122,7 @@ async fn passwords_survive_snapshots_in_both_directions() {
     for (name, tool, server) in [("etcd", etcdutl(), etcd("etcd")), ("kelson", kelson(), kelson())] {
         etcdctl(&source, &format!("--user root:r00t snapshot save {name}.db")).unwrap();
         let [mut restored] = cluster(scratch.path(), name);
-        restored.restore(&tool, &format!("{name}.db")).unwrap();
+        restored.restore_unchanged(&tool, &format!("{name}.db")).unwrap();
         restored.start(&server, &[]);
         restored.ready().await;
         assert_eq!(check(&restored), expected, "{name}");

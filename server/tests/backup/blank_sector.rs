@@ -35,7 +35,7 @@ async fn every_structure_with_one_copy_has_a_remedy() {
     let scratch = scratch.path();
     // A restore writes the `wal-id` files.
     let [mut member] = cluster(scratch, "m");
-    member.restore(&kelson(), "s.db").unwrap();
+    member.restore_unchanged(&kelson(), "s.db").unwrap();
     start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
     Client::of(&member)
         .await
@@ -119,7 +119,7 @@ async fn every_structure_with_one_copy_has_a_remedy() {
                 let output = run(&kelson(), scratch, "snapshot export e.db --data-dir m0").unwrap();
                 assert!(!output.contains("warning"), "{structure}: {output}");
                 member.wipe();
-                member.restore(&kelson(), "e.db").unwrap();
+                member.restore_unchanged(&kelson(), "e.db").unwrap();
             }
             Remedy::Shell(command, _) => shell(&directory, command),
         }
@@ -145,7 +145,7 @@ async fn no_blank_page_makes_an_export_panic_while_the_file_shrinks() {
     member.stop().await;
     run(&kelson(), scratch, "snapshot export s.db --data-dir m0").unwrap();
     member.wipe();
-    member.restore(&kelson(), "s.db").unwrap();
+    member.restore_unchanged(&kelson(), "s.db").unwrap();
     start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
     let path = member.data_dir.join("member").join(DATABASE);
     let mut images = Vec::new();

@@ -21,7 +21,7 @@ async fn a_snapshot_leaves_out_the_checkpoint_of_a_lease() {
     save(&source[0], "s.db").await;
 
     let mut restored = cluster::<1>(scratch.path(), "m");
-    restored[0].restore(&kelson(), "s.db").unwrap();
+    restored[0].restore_unchanged(&kelson(), "s.db").unwrap();
     let started = tokio::time::Instant::now();
     start_all(&mut restored, &kelson(), &[]).await;
     restored[0].logs("tracking lease expiry").await;

@@ -311,7 +311,7 @@ async fn a_directory_that_may_lack_acknowledged_writes_is_refused_unchanged() {
     // A restore with the same flags has the same ids, and soon a higher position.
     let (data_dir, wal_dir) = (member.data_dir.clone(), member.wal_dir.take());
     member.data_dir = scratch.path().join("other");
-    member.restore(&kelson(), "old.db").unwrap();
+    member.restore_unchanged(&kelson(), "old.db").unwrap();
     for _ in 0..3 {
         restart(&mut member, &kelson()).await;
         Client::of(&member).await.put("k", b"of another history", 0).await;

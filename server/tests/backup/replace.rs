@@ -77,9 +77,9 @@ async fn a_revision_that_clients_may_have_seen_is_refused() {
     source.kill();
     assert_refused(&source, "s.db", "pass --replace");
     assert_refused(&source, "missing.db --replace", "No such file");
-    assert_refused(&source, "s.db --replace", "nothing is left to do");
+    assert_refused(&source, "s.db --replace --keep-revision", "nothing is left to do");
     let output = source
-        .restore(&kelson(), "s.db --replace --initial-cluster-token new")
+        .restore_unchanged(&kelson(), "s.db --replace --initial-cluster-token new")
         .unwrap();
     assert_eq!(number_after(&output, "revision:"), saved.revision);
 

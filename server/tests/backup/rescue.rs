@@ -77,7 +77,7 @@ async fn the_highest_term_has_the_acknowledged_writes_and_the_highest_revision_d
 async fn a_log_without_entries_has_the_position_of_its_database() {
     let (scratch, _source, expected) = saved().await;
     let members = cluster::<3>(scratch.path(), "m");
-    members[0].restore(&kelson(), "s.db").unwrap();
+    members[0].restore_unchanged(&kelson(), "s.db").unwrap();
     let (output, _) = export(scratch.path(), "--data-dir m0").unwrap();
     assert!(
         output.contains("term 1, index 3,") && !output.contains("warning"),
@@ -93,7 +93,7 @@ async fn a_database_alone_is_restored_and_exported_unless_it_is_corrupt() {
     let [running] = cluster(scratch, "running");
     assert!(
         running
-            .restore(&kelson(), "source0/member/snap/db")
+            .restore_unchanged(&kelson(), "source0/member/snap/db")
             .unwrap_err()
             .contains("another process")
     );
@@ -112,7 +112,7 @@ async fn a_database_alone_is_restored_and_exported_unless_it_is_corrupt() {
             "{output}"
         );
         let mut copy = cluster::<1>(scratch, &format!("from-{path}"));
-        let output = copy[0].restore(&kelson(), path).unwrap();
+        let output = copy[0].restore_unchanged(&kelson(), path).unwrap();
         let missing = format!("writes after revision {} may be missing", expected.revision);
         assert_eq!(output.contains(&missing), warns, "{output}");
         start_all(&mut copy, &kelson(), &[]).await;
@@ -171,7 +171,9 @@ async fn a_corrupt_log_is_used_up_to_the_corruption() {
     let before = [tree(&member.data_dir), tree(&scratch.join("wal"))];
     assert_eq!(exported("--data-dir m0 --wal-dir wal"), (1, true));
     let mut copy = cluster::<1>(scratch, "copy");
-    let output = copy[0].restore(&kelson(), "m0 --from-wal-dir wal").unwrap();
+    let output = copy[0]
+        .restore_unchanged(&kelson(), "m0 --from-wal-dir wal")
+        .unwrap();
     assert!(
         output.contains("0000000000000001.wal is damaged at byte"),
         "{output}"

@@ -29,7 +29,7 @@ async fn a_restored_cluster_serves_the_same_and_gives_it_to_a_learner() {
     let (scratch, _source, expected) = saved().await;
     let mut members = cluster::<3>(scratch.path(), "m");
     for member in &members {
-        member.restore(&kelson(), "s.db").unwrap();
+        member.restore_unchanged(&kelson(), "s.db").unwrap();
     }
     start_all(&mut members[..2], &kelson(), &[]).await;
     start_all(&mut members[2..], &kelson(), &[]).await;
@@ -50,7 +50,7 @@ async fn a_restored_cluster_serves_the_same_and_gives_it_to_a_learner() {
     Client::of(&members[1]).await.put("after", b"restore", 0).await;
     save(&learner, "learner.db").await;
     let mut copy = cluster::<1>(scratch.path(), "copy");
-    copy[0].restore(&kelson(), "learner.db").unwrap();
+    copy[0].restore_unchanged(&kelson(), "learner.db").unwrap();
     start_all(&mut copy, &kelson(), &[]).await;
     assert_eq!(state(&copy[0]).await, state(&members[0]).await);
 
@@ -79,7 +79,7 @@ async fn an_export_has_the_last_write_of_a_killed_member_and_changes_nothing() {
     assert!(export().unwrap_err().contains("already exists"));
     assert_eq!(tree(&source.data_dir), before);
     let mut copy = cluster::<1>(scratch.path(), "copy");
-    copy[0].restore(&kelson(), "e.db").unwrap();
+    copy[0].restore_unchanged(&kelson(), "e.db").unwrap();
     start_all(&mut copy, &kelson(), &[]).await;
     assert_eq!(state(&copy[0]).await, expected);
 }
@@ -164,6 +164,7 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
         ("s.db --wal-dir new/data/member/../../../full", "has `..`"),
         ("s.db --to-revision 2", "has been compacted"),
         ("s.db --to-revision 9999", "not in this snapshot"),
+        ("s.db --keep-revision --new-revision 9999", "excludes the flags"),
         ("s.db --bump-revision 5", "must be given together"),
         (
             "s.db --mark-compacted --bump-revision 18446744073709551615",
@@ -215,7 +216,7 @@ async fn a_restore_that_crashes_at_any_step_can_be_repeated() {
     for point in import_points().filter(|point| *point != "importAfterSetAside") {
         let [mut member] = cluster(scratch.path(), point);
         member.wal_dir = Some(member.data_dir.with_extension("wal"));
-        let mut restoring = member.restoring(&kelson(), "s.db");
+        let mut restoring = member.restoring(&kelson(), "s.db --keep-revision");
         let crashed = restoring
             .env("GOFAIL_FAILPOINTS", format!("{point}=panic"))
             .output()
@@ -226,7 +227,7 @@ async fn a_restore_that_crashes_at_any_step_can_be_repeated() {
                 member.refusal(&kelson()).await.contains("was interrupted"),
                 "{point}"
             );
-            member.restore(&kelson(), "s.db").unwrap();
+            member.restore_unchanged(&kelson(), "s.db").unwrap();
         }
         member.start(&kelson(), &[]);
         member.ready().await;

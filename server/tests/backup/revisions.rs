@@ -25,12 +25,19 @@ fn restore(members: &[Member], flags: &str) -> (i64, bool) {
 }
 
 #[tokio::test]
-async fn each_rollback_of_a_single_member_is_above_the_last() {
+async fn each_restore_of_a_single_member_is_above_the_last() {
     let (scratch, _source, saved) = saved().await;
     let mut members = cluster::<1>(scratch.path(), "m");
     let mut seen = saved.revision;
-    for dropped in [2, 4, 1, 1] {
-        let (revision, warned) = restore(&members, &format!("--to-revision {}", saved.revision - dropped));
+    let rollback = |dropped: i64| format!("--to-revision {}", saved.revision - dropped);
+    for flags in [
+        String::new(),
+        rollback(2),
+        rollback(4),
+        String::new(),
+        rollback(1),
+    ] {
+        let (revision, warned) = restore(&members, &flags);
         start_all(&mut members, &kelson(), &[]).await;
         assert!(revision > seen && revision < 10_i64.pow(14) && !warned);
         assert_eq!(state(&members[0]).await.compact_revision, revision);
@@ -40,26 +47,30 @@ async fn each_rollback_of_a_single_member_is_above_the_last() {
 }
 
 #[tokio::test]
-async fn rollbacks_of_several_members_agree_and_share_no_revision() {
+async fn several_members_are_restored_only_with_a_revision_that_they_share() {
     let (scratch, _source, saved) = saved().await;
     let mut members = cluster::<3>(scratch.path(), "m");
-    let rollback = |dropped: i64, flags: &str| {
-        restore(
-            &members,
-            &format!("--to-revision {} {flags}", saved.revision - dropped),
-        )
-    };
-    let (first, warned) = rollback(1, "--initial-cluster-token a");
-    assert!(warned && first >= saved.revision + 1_000_000_000);
-    assert_ne!(rollback(1, "--initial-cluster-token b").0, first);
-    assert!(rollback(2, "--initial-cluster-token c").0 >= first + 1_000_000_000);
+    let rollback = format!("--to-revision {}", saved.revision);
+    for flags in ["", "--bump-revision 0", &rollback] {
+        let refusal = members[0]
+            .restore(&kelson(), &format!("s.db {flags}"))
+            .unwrap_err();
+        assert!(!members[0].data_dir.exists());
+        let advice = refusal
+            .split([' ', ','])
+            .find(|word| word.starts_with("--new-revision="));
+        let (revision, warned) = restore(&members, advice.expect(&refusal));
+        assert!(revision > saved.revision + 1_000_000 && !warned);
+        members.iter().for_each(Member::wipe);
+    }
+    assert_eq!(restore(&members, "--keep-revision"), (saved.revision, false));
     let far = members[0].restore(
         &kelson(),
         "s.db --replace --bump-revision 100000000000000 --mark-compacted",
     );
     assert!(far.unwrap().contains("more than 14 digits"));
     assert_eq!(
-        rollback(0, "--new-revision 1700000000000000"),
+        restore(&members, &format!("{rollback} --new-revision 1700000000000000")),
         (1_700_000_000_000_000, false)
     );
     start_all(&mut members, &kelson(), &[]).await;

@@ -12,7 +12,11 @@ use crate::backup::tools::{etcd, etcdutl, kelson, run};
 /// Restores `file` with `tool` as a single member, and starts `server` on it.
 async fn restored(scratch: &Path, name: &str, tool: &Path, file: &str, server: &Path) -> Member {
     let [mut member] = cluster(scratch, name);
-    member.restore(tool, file).expect("restore");
+    let restored = match file.contains("--bump-revision") {
+        true => member.restore(tool, file),
+        false => member.restore_unchanged(tool, file),
+    };
+    restored.expect("restore");
     member.start(server, &[]);
     member.ready().await;
     member

@@ -33,7 +33,7 @@ async fn a_save_skips_dead_endpoints_and_replaces_no_file_with_a_stale_one() {
         "{saved}"
     );
     let [mut restored] = cluster::<1>(scratch.path(), "r");
-    restored.restore(&kelson(), "backup.db").unwrap();
+    restored.restore_unchanged(&kelson(), "backup.db").unwrap();
     start_all(std::slice::from_mut(&mut restored), &kelson(), &[]).await;
     assert_eq!(state(&restored).await, wanted);
 

@@ -76,7 +76,7 @@ async fn the_backups_of_another_history_are_kept() {
         member.wipe();
         match change {
             "revert" => shell(scratch.path(), "mv copy m0"),
-            "restore" => drop(member.restore(&kelson(), &newest.to_string()).unwrap()),
+            "restore" => drop(member.restore_unchanged(&kelson(), &newest.to_string()).unwrap()),
             "rollback" => drop(
                 member
                     .restore(&kelson(), &format!("{newest} --to-revision 3"))
@@ -208,7 +208,7 @@ async fn backups_outlast_a_failing_directory_and_the_newest_are_kept() {
 
     let mut copy = cluster::<1>(scratch.path(), "copy");
     copy[0]
-        .restore(&kelson(), &format!("backups/{}", names[1].display()))
+        .restore_unchanged(&kelson(), &format!("backups/{}", names[1].display()))
         .unwrap();
     start_all(&mut copy, &kelson(), &[]).await;
     assert_eq!(state(&copy[0]).await, expected);

@@ -175,7 +175,7 @@ async fn an_encrypted_member_never_writes_plaintext_and_a_wrong_key_changes_noth
     // A restore writes an index file, too.
     member.wipe();
     member
-        .restore(&kelson(), &format!("saved.db {KEY_FILE}"))
+        .restore_unchanged(&kelson(), &format!("saved.db {KEY_FILE}"))
         .unwrap();
     assert!(member.data_dir.join("member/snap/db.index").exists());
     assert_eq!(leaks(&member), [""; 0]);
@@ -196,7 +196,7 @@ async fn a_crash_at_each_step_of_a_conversion_loses_nothing() {
     save(&member, "saved.db").await;
     member.stop().await;
     member.wipe();
-    member.restore(&kelson(), "saved.db").unwrap();
+    member.restore_unchanged(&kelson(), "saved.db").unwrap();
     assert!(leaks(&member).iter().any(|path| path.ends_with("db.index")));
     run_block(manual().block(FIRST_KEY), &member);
     for point in ["defragAfterCopyStep", "defragBeforeRename", "defragAfterRename"] {

@@ -24,7 +24,7 @@ async fn restore_without_the_flag(server: &Path, tool: &Path) {
         member.kill();
         member.wipe();
         member.wal_dir = None;
-        member.restore(tool, "s.db").expect("restore");
+        member.restore_unchanged(tool, "s.db").expect("restore");
         member.wal_dir = Some(wal.clone());
         let before = tree(&wal);
         let log = member.refusal(&kelson()).await;
@@ -72,7 +72,7 @@ async fn the_old_data_directory_is_refused_with_the_restored_wal() {
     save(&member, "s.db").await;
     member.stop().await;
     shell(scratch.path(), "mv m0 old; rm -r wal");
-    member.restore(&kelson(), "s.db").unwrap();
+    member.restore_unchanged(&kelson(), "s.db").unwrap();
     shell(scratch.path(), "rm -r m0; mv old m0");
     assert!(
         member

@@ -29,6 +29,8 @@ async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {
     let writers = load.stop().await.writers;
 
     cluster.set_flag(survivor, "force-new-cluster", "true");
+    // The verdict needs the whole history.
+    cluster.set_flag(survivor, "keep-revision", "true");
     let mut states = Vec::new();
     for starts in 1..=2 {
         cluster.spawn(survivor);

@@ -173,6 +173,7 @@ async fn copies_of_different_moments_wait_and_resume_once_for_each_token() {
         (0..MEMBERS).for_each(|member| cluster.kill(member));
         for member in [2, 0, 1] {
             cluster.set_flag(member, "restored", "incident-1");
+            cluster.set_flag(member, "keep-revision", "true");
             cluster.spawn(member);
         }
         cluster.wait_until_healthy().await;
@@ -274,6 +275,7 @@ async fn a_member_that_was_down_while_the_id_changed_returns() {
     stop(&mut cluster, [2, 1]).await;
     // Without a quorum the token resumes, which gives the running cluster a new id.
     cluster.set_flag(1, "restored", "needlessly");
+    cluster.set_flag(1, "keep-revision", "true");
     eventually("the loss of the quorum", async || {
         cluster.status(0).await.is_some_and(|status| status.leader == 0)
     })
@@ -295,6 +297,8 @@ async fn a_quorum_learns_of_its_removal_by_a_forced_member_with_another_id() {
     let mut cluster = start(&[]).await;
     stop(&mut cluster, 0..MEMBERS).await;
     cluster.set_flag(0, "restored", "alone");
+    // A raise would empty the log, in which the ids are counted.
+    cluster.set_flag(0, "keep-revision", "true");
     cluster.set_flag(0, "force-new-cluster", "true");
     cluster.spawn(0);
     cluster.wait_until_healthy().await;
@@ -319,6 +323,7 @@ async fn a_token_that_is_rolled_out_while_a_member_is_down_leaves_a_leader() {
     for member in [1, 0] {
         stop(&mut cluster, [member]).await;
         cluster.set_flag(member, "restored", "needlessly");
+        cluster.set_flag(member, "keep-revision", "true");
         cluster.spawn(member);
         cluster.wait_until_healthy().await;
         cluster.client(member).put("k", "written").await;
@@ -331,6 +336,7 @@ async fn the_original_directories_return_beside_a_forgotten_member_of_an_abandon
     stop(&mut cluster, 0..MEMBERS).await;
     (0..MEMBERS).for_each(|member| copy(cluster.data(member), &copy_of(&cluster, member)));
     (0..MEMBERS).for_each(|member| cluster.set_flag(member, "restored", "abandoned"));
+    (0..MEMBERS).for_each(|member| cluster.set_flag(member, "new-revision", "1000000"));
     cluster.spawn_all();
     cluster.wait_until_healthy().await;
     cluster.client(2).put("k", "abandoned").await;

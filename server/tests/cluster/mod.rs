@@ -53,6 +53,7 @@ mod peer_port;
 mod prefix_quota;
 mod pulse;
 mod quota_alarm;
+mod raised;
 mod removal;
 mod replicas;
 mod self_heal;

@@ -95,6 +95,8 @@ pub fn restore(binary: &str, source: &Path, data_dir: &Path, flags: &[&str]) {
         .arg(source)
         .arg("--data-dir")
         .arg(data_dir);
+    // Earlier releases keep the revision by default, and lack the flag.
+    restore.args((binary == crate::KELSON).then_some("--keep-revision"));
     assert!(restore.args(flags).status().expect("the binary starts").success());
 }
 

@@ -4,6 +4,7 @@
 //! `survey.rs` refuses it while they respond. For the case that they are down, as when a whole cluster
 //! restarts, the file `member/forced` records that the previous start had the flag too.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,11 +16,13 @@ use kelson_storage::wal::WalEntry;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 
-use super::{Opened, unusable};
+use super::{Opened, raise, unusable};
 use crate::codec::payload_bytes;
 use crate::config::NodeConfig;
+use crate::environment::Environment;
 use crate::error::shell_word;
-use crate::type_config::{Entry, Membership, PeerNode, Vote, log_id};
+use crate::state_machine::apply_entry;
+use crate::type_config::{Entry, Membership, Payload, PeerNode, Vote, log_id};
 
 /// What a forced cluster keeps of this member's log.
 pub(crate) struct Survivor {
@@ -82,11 +85,37 @@ impl Survivor {
         })
     }
 
+    /// Whether the cluster has a voter other than member `id`.
+    pub(super) fn has_other_voters(&self, id: u64) -> bool {
+        self.membership.voter_ids().any(|voter| voter != id)
+    }
+
+    /// Logs that the cluster is being forced.
+    pub(super) fn announce(&self, config: &NodeConfig) {
+        tracing::warn!(
+            "cluster-id" = format!("{:x}", config.cluster_id),
+            "local-member-id" = format!("{:x}", config.id),
+            "commit-index" = self.last.index,
+            "removed-members" = self.membership.nodes().count() - 1,
+            "forcing restart member; remove --force-new-cluster before adding members"
+        );
+    }
+
+    /// Returns the entry with which this member becomes the only one, and its position in a new term.
+    fn membership_entry(self, opened: &Opened, config: &NodeConfig) -> Result<(LogPosition, Payload), Fault> {
+        let position = LogPosition {
+            term: opened.term(config)? + 1,
+            index: self.last.index + 1,
+        };
+        let alone = Membership::from(BTreeMap::from([(config.id, self.node)]));
+        Ok((position, EntryPayload::Membership(alone)))
+    }
+
     /// Refuses the flag over the other members' `objection`, or if the previous start had it too and there
     /// are other voters. A refusal sets `mark`, because a service manager repeats the start until the others
     /// are unreachable. It blocks.
     pub(super) fn check(&self, mark: &SmallFile, objection: Option<String>, id: u64) -> Result<(), Fault> {
-        let has_peers = self.membership.voter_ids().any(|voter| voter != id);
+        let has_peers = self.has_other_voters(id);
         let reason = match objection {
             Some(objection) => mark.replace(b"").map(|()| objection)?,
             None if has_peers && mark.read()?.is_some() => {
@@ -136,27 +165,12 @@ pub(super) fn force_new_cluster(
     config: &NodeConfig,
     survivor: Survivor,
 ) -> Result<(), Fault> {
-    let Survivor {
-        last,
-        membership,
-        node,
-    } = survivor;
-    tracing::warn!(
-        "cluster-id" = format!("{:x}", config.cluster_id),
-        "local-member-id" = format!("{:x}", config.id),
-        "commit-index" = last.index,
-        "removed-members" = membership.nodes().count() - 1,
-        "forcing restart member; remove --force-new-cluster before adding members"
-    );
-    if membership.nodes().count() == 1 && Some(last) == opened.recovered.last {
+    let last = survivor.last;
+    if survivor.membership.nodes().count() == 1 && Some(last) == opened.recovered.last {
         return Ok(());
     }
-    let position = LogPosition {
-        term: opened.term(config)? + 1,
-        index: last.index + 1,
-    };
-    let alone = Membership::from(std::collections::BTreeMap::from([(config.id, node)]));
-    let payload = payload_bytes(&Entry::new(log_id(position), EntryPayload::Membership(alone)));
+    let (position, payload) = survivor.membership_entry(opened, config)?;
+    let payload = payload_bytes(&Entry::new(log_id(position), payload));
     opened.save_vote(&Vote::new_committed(position.term, config.id));
     let Opened { wal, recovered, .. } = opened;
     wal.truncate_after(Some(last))?;
@@ -164,6 +178,28 @@ pub(super) fn force_new_cluster(
     wal.save_committed(position);
     wal.flush(true)?;
     (recovered.last, recovered.committed) = (Some(position), Some(position));
+    kelson_storage::cover!("new_cluster_forced");
+    Ok(())
+}
+
+/// Like [`force_new_cluster`], and raises the revision to `revision`. The directory must be opened again. It
+/// blocks.
+///
+/// One commit of the database changes both the membership and the revision. After a crash between the two,
+/// the member would be alone, and a repeated start would see no reason to raise.
+pub(super) fn force_and_raise(
+    mut opened: Opened,
+    environment: &Environment,
+    config: &NodeConfig,
+    survivor: Survivor,
+    revision: u64,
+) -> Result<(), Fault> {
+    raise::prepare(&mut opened, environment, config, survivor.last)?;
+    let (position, payload) = survivor.membership_entry(&opened, config)?;
+    opened.save_vote(&Vote::new(position.term, config.id));
+    opened.wal.flush(true)?;
+    apply_entry(&mut opened.store, log_id(position), payload, &mut ())?;
+    raise::commit(opened, revision, position)?;
     kelson_storage::cover!("new_cluster_forced");
     Ok(())
 }

@@ -6,13 +6,16 @@
 //! start.
 //!
 //! `copy.rs` handles a directory that was restored, and `force.rs` and `survey.rs` handle
-//! `--force-new-cluster`. `replica.rs` refuses `--replica` on a directory that was forced.
+//! `--force-new-cluster`. After either, `raise.rs` raises the revision, and `history_copy.rs` keeps the
+//! history that this discards. `replica.rs` refuses `--replica` on a directory that was forced.
 
 mod copy;
 mod force;
 mod full_disk;
+mod history_copy;
 mod opened;
 mod progress;
+mod raise;
 mod replay;
 mod replica;
 mod survey;
@@ -32,9 +35,10 @@ use openraft::entry::RaftEntry;
 use tokio::time::Instant;
 
 pub use self::force::forced_mark;
-use self::force::{Survivor, force_new_cluster};
+use self::force::{Survivor, force_and_raise, force_new_cluster};
 pub(super) use self::opened::Opened;
 use self::progress::ProgressLog;
+pub use self::raise::request_raise;
 pub(super) use self::replay::Replay;
 use crate::codec::{decode_membership, payload_bytes};
 use crate::config::NodeConfig;
@@ -81,9 +85,32 @@ pub(super) async fn recover(
             survivor.check(&mark, objection, config.id)?;
             survivor.check_urls(config.id, &config.advertised_urls);
         }
-        copy::begin_restore(&mut opened, &environment, &config, config.adopted.is_some())?;
+        let reopen = || open(environment.clone(), &config, config.joined);
+        let request = raise::Request::of(&environment, &config);
         if let Some(survivor) = survivor {
-            force_new_cluster(&mut opened, &config, survivor)?;
+            // The only voter has every write that its cluster has acknowledged, unless its data is a copy.
+            let may_lack_writes = survivor.has_other_voters(config.id) || request.is_open(&opened)?;
+            let revision = match may_lack_writes {
+                true => raise::choose_revision(&opened, &environment, &config, survivor.last)?,
+                false => None,
+            };
+            copy::begin_restore(&mut opened, &environment, &config, config.adopted.is_some())?;
+            survivor.announce(&config);
+            if let Some(revision) = revision {
+                let term_before_restore = opened.term_before_restore;
+                force_and_raise(opened, &environment, &config, survivor, revision)?;
+                opened = Opened {
+                    term_before_restore,
+                    ..reopen()?
+                };
+            } else {
+                force_new_cluster(&mut opened, &config, survivor)?;
+            }
+            request.withdraw()?;
+        } else {
+            opened = request.carry_out(opened, reopen)?;
+            copy::begin_restore(&mut opened, &environment, &config, config.adopted.is_some())?;
+            raise::enter_term(&mut opened, &environment, &config)?;
         }
         if config.force_new_cluster {
             mark.replace(b"")?;
@@ -197,6 +224,7 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
         store,
         is_new,
         term_before_restore: None,
+        end_before_raise: None,
     })
 }
 

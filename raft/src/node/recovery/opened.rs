@@ -3,12 +3,15 @@
 use std::io;
 
 use kelson_storage::error::Fault;
+use kelson_storage::limits::UNWRITTEN_BYTES_MAX;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::Store;
 use kelson_storage::wal::{Recovered, Wal, WalEntry};
+use openraft::EntryPayload;
 
 use crate::codec::{decode_membership, decode_vote, encode_vote, entry_of};
 use crate::config::NodeConfig;
+use crate::state_machine::apply_entry;
 use crate::type_config::{Membership, Payload, Vote, log_id};
 
 /// Size of one read of the log, in bytes.
@@ -22,6 +25,8 @@ pub(crate) struct Opened {
     pub(super) is_new: bool,
     /// The term of the vote that this start has replaced by a restore's.
     pub(crate) term_before_restore: Option<u64>,
+    /// Where the log of a restored copy ended, if its revision was raised and it has no entry since.
+    pub(crate) end_before_raise: Option<LogPosition>,
 }
 
 impl Opened {
@@ -57,6 +62,18 @@ impl Opened {
         Ok(stored.map_or(0, |membership| membership.voter_ids().count()))
     }
 
+    /// Returns the newest membership in the log or the database. It blocks.
+    pub(super) fn newest_membership(&self, config: &NodeConfig) -> Result<Option<Membership>, Fault> {
+        let mut newest = self.stored_membership(config)?;
+        self.scan_unapplied(config, self.recovered.last, |_, payload| {
+            if let EntryPayload::Membership(membership) = payload {
+                newest = Some(membership);
+            }
+            true
+        })?;
+        Ok(newest)
+    }
+
     /// Calls `visit` with each entry after the database's position, up to `last` or until it returns `false`.
     /// It blocks.
     pub(super) fn scan_unapplied(
@@ -65,21 +82,48 @@ impl Opened {
         last: Option<LogPosition>,
         mut visit: impl FnMut(LogPosition, Payload) -> bool,
     ) -> Result<(), Fault> {
-        let after = |position: Option<LogPosition>| position.map_or(0, |at| at.index + 1);
-        let (mut next, end) = (after(self.store.applied()), after(last));
-        let reader = self.wal.reader();
-        while next < end {
-            for WalEntry { position, payload } in reader.read(next, end, READ_BYTES)? {
-                let entry =
-                    entry_of(log_id(position), payload).map_err(|error| unreadable(config, &error))?;
-                if !visit(position, entry.payload) {
-                    return Ok(());
-                }
-                next = position.index + 1;
-            }
-        }
-        Ok(())
+        let visit = |position, payload| Ok(visit(position, payload));
+        scan(&self.wal, config, self.store.applied(), last, visit)
     }
+
+    /// Applies the entries up to `last`, whether or not they are committed, and writes a checkpoint. It
+    /// blocks.
+    pub(super) fn apply_up_to(&mut self, config: &NodeConfig, last: LogPosition) -> Result<(), Fault> {
+        let Self { wal, store, .. } = self;
+        let mut checkpointer = store.checkpointer();
+        checkpointer.log_ends(last.index);
+        scan(wal, config, store.applied(), Some(last), |position, payload| {
+            apply_entry(store, log_id(position), payload, &mut ())?;
+            if store.reader().unwritten_bytes() > UNWRITTEN_BYTES_MAX {
+                checkpointer.step(false)?;
+            }
+            Ok(true)
+        })?;
+        checkpointer.step(true).map(drop)
+    }
+}
+
+/// Calls `visit` with each entry of `wal` after `applied`, up to `last` or until it returns `false`.
+fn scan(
+    wal: &Wal,
+    config: &NodeConfig,
+    applied: Option<LogPosition>,
+    last: Option<LogPosition>,
+    mut visit: impl FnMut(LogPosition, Payload) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
+    let after = |position: Option<LogPosition>| position.map_or(0, |at| at.index + 1);
+    let (mut next, end) = (after(applied), after(last));
+    let reader = wal.reader();
+    while next < end {
+        for WalEntry { position, payload } in reader.read(next, end, READ_BYTES)? {
+            let entry = entry_of(log_id(position), payload).map_err(|error| unreadable(config, &error))?;
+            if !visit(position, entry.payload)? {
+                return Ok(());
+            }
+            next = position.index + 1;
+        }
+    }
+    Ok(())
 }
 
 fn unreadable(config: &NodeConfig, error: &io::Error) -> Fault {

@@ -5,7 +5,6 @@
 //! before the member accepts or dials a peer.
 
 use kelson_storage::error::Fault;
-use openraft::EntryPayload;
 
 use super::{Opened, unusable};
 use crate::config::NodeConfig;
@@ -13,13 +12,7 @@ use crate::config::NodeConfig;
 /// Fails if this member is the only voter of the newest membership in its data. It changes nothing, and
 /// blocks.
 pub(super) fn refuse_only_voter(opened: &Opened, config: &NodeConfig) -> Result<(), Fault> {
-    let mut newest = opened.stored_membership(config)?;
-    opened.scan_unapplied(config, opened.recovered.last, |_, payload| {
-        if let EntryPayload::Membership(membership) = payload {
-            newest = Some(membership);
-        }
-        true
-    })?;
+    let newest = opened.newest_membership(config)?;
     if !newest.is_some_and(|membership| membership.voter_ids().eq([config.id])) {
         return Ok(());
     }

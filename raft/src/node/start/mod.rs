@@ -73,6 +73,7 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
         recovered,
         mut store,
         term_before_restore,
+        end_before_raise,
         ..
     } = opened;
     if config.archives {
@@ -89,7 +90,7 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
     // The records of a restored member begin with one more incarnation, for the vote that its copy had.
     let incarnation = recovered.incarnation + 1 + u64::from(term_before_restore.is_some());
     let log = start_log(&base, wal, &recovered, incarnation).await?;
-    let restored = is_restored.then(|| recovered.last.unwrap_or_default());
+    let restored = is_restored.then(|| end_before_raise.or(recovered.last).unwrap_or_default());
     let amnesia = open_amnesia_guard(&base, &log, store.reader(), restored, term_before_restore).await?;
     let replay = Replay::announce(&recovered, &store);
     let (state, state_machine) = start_state_machine(&base, &log, store)?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use tokio::time::Instant;
 
+use super::decide;
 use super::desired::binary::Binary;
 use super::desired::record::Record;
 use super::desired::{Credentials, DesiredMember, Layout, Scope};
@@ -19,7 +20,7 @@ use super::reboot;
 use super::remote::api::{Answer, Api};
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
-use super::world::{HostState, Intent, Role, RunState, Step, World};
+use super::world::{Goal, HostState, Intent, Role, RunState, Step, World};
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::{self, CLUSTER_STATE};
 use crate::setup::trust_log::{Change, Log};
@@ -48,6 +49,8 @@ pub(super) struct Cluster {
     pub record: Option<Record>,
     /// Whether the cluster directory records a restore that a repeated command would finish.
     pub has_unfinished_restore: bool,
+    /// Whether a forced survivor keeps its revision, if the command line says so.
+    pub keeps_revision: Option<bool>,
     /// Sentences for the plan, one for each expired or missing certificate that this command issues again.
     pub repairs: Vec<String>,
     pub credentials: Credentials,
@@ -88,6 +91,7 @@ impl Cluster {
             sites,
             record: None,
             has_unfinished_restore: false,
+            keeps_revision: None,
             repairs: Vec::new(),
             credentials,
             binary,
@@ -252,6 +256,7 @@ impl Cluster {
         &mut self,
         step: &Step,
         world: &World,
+        goal: &Goal,
         run_state: &mut RunState,
     ) -> Result<Vec<String>, StepError> {
         run_state.record_step(step);
@@ -319,7 +324,12 @@ impl Cluster {
                 self.sites[machine].on_machine(Remote::set_aside)?;
             }
             Step::ReadLog(machine) => return Ok(vec![self.read_log(machine, run_state)?]),
-            Step::Force(machine) => return Ok(self.force(machine)?),
+            Step::Force(machine) => {
+                let keeps_revision = self
+                    .keeps_revision
+                    .unwrap_or_else(|| decide::has_read_majority(world, goal, run_state));
+                return Ok(self.force(machine, keeps_revision)?);
+            }
             Step::Restore(machine) => return Ok(self.restore(machine)?),
             Step::Switch => {
                 self.update_record(|record| record.has_switched = true)?;
@@ -386,7 +396,7 @@ impl Cluster {
     ///
     /// A cluster's only voter cannot be a replica, so a replica becomes a voter permanently. A witness cannot
     /// force a cluster, so it runs as an ordinary voter until its next start.
-    fn force(&mut self, machine: usize) -> anyhow::Result<Vec<String>> {
+    fn force(&mut self, machine: usize, keeps_revision: bool) -> anyhow::Result<Vec<String>> {
         let name = self.sites[machine].member.name.clone();
         let role = self.sites[machine].member.role;
         // Record the survivor before forcing it. Otherwise a command that is repeated after an interruption
@@ -404,7 +414,20 @@ impl Cluster {
             lines.push(format!("{name} was a read replica, and is a voter from now on."));
         }
         let member = &self.sites[machine].member;
-        let mut overrides = vec![(FORCE, "true".to_owned())];
+        // An empty value removes a setting that an earlier recovery by hand has left behind.
+        let keep = if keeps_revision { "true" } else { "" };
+        let mut overrides = vec![
+            (FORCE, "true".to_owned()),
+            ("ETCD_KEEP_REVISION", keep.to_owned()),
+            ("ETCD_NEW_REVISION", String::new()),
+        ];
+        lines.push(match keeps_revision {
+            true => "The cluster keeps its revision and its history.".to_owned(),
+            false => format!(
+                "{name} raises the revision and compacts there, so that clients list again. It keeps the history as \
+                 member/before-raise-*.db, or logs that there is no room."
+            ),
+        });
         if role == Role::Witness {
             overrides.extend([
                 ("ETCD_WITNESS", "false".to_owned()),

@@ -294,7 +294,7 @@ impl Run {
                 plan::describe(step, &world).unwrap_or_default()
             ))?;
             self.cluster
-                .act(step, &world, &mut self.run_state)
+                .act(step, &world, &self.goal, &mut self.run_state)
                 .map_err(anyhow::Error::from)?;
         }
         if !restarts.is_empty() {
@@ -368,7 +368,7 @@ impl Run {
         }
         let step_error =
             |cause: &str| anyhow!("{cause}. Correct the cause, and run the command again").into();
-        match self.cluster.act(step, world, &mut self.run_state) {
+        match self.cluster.act(step, world, &self.goal, &mut self.run_state) {
             Ok(_) if !last_decision.record_success(step) => Err(step_error(&format!(
                 "this step has no effect: {}",
                 description.unwrap_or(format!("{step:?}")).trim_end_matches('.')

@@ -51,13 +51,15 @@ ETCD_ENCRYPTION_KEY_FILE=/etc/kelson/data.keys
 ";
 
 /// The settings that a further member does not take over from another: its role, and the steps of a recovery.
-pub(super) const NOT_INHERITED: [&str; 7] = [
+pub(super) const NOT_INHERITED: [&str; 9] = [
     "ETCD_WITNESS",
     "ETCD_REPLICA",
     "ETCD_LEADER_PRIORITY",
     "ETCD_LISTEN_CLIENT_HTTP_URLS",
     "ETCD_FORCE_NEW_CLUSTER",
     "ETCD_RESTORED",
+    "ETCD_NEW_REVISION",
+    "ETCD_KEEP_REVISION",
     "ETCD_SHADOW_DIR",
 ];
 

@@ -33,7 +33,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kelson_raft::config::LeaderPriority;
+use kelson_raft::config::{LeaderPriority, RecoveryRevision};
 use kelson_storage::disk::os::RealDisk;
 
 use self::archive::ArchiveSettings;
@@ -132,6 +132,8 @@ pub struct Config {
     pub self_add: Option<SelfAdd>,
     /// `--restored`.
     pub(crate) restored: Option<String>,
+    /// `--new-revision` and `--keep-revision`.
+    pub(crate) recovery_revision: RecoveryRevision,
     pub(crate) traces: Option<TraceSettings>,
     /// `--auth-root-password-file`.
     pub(crate) root_password_file: Option<PathBuf>,

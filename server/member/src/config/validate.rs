@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kelson_raft::config::LeaderPriority;
+use kelson_raft::config::{LeaderPriority, RecoveryRevision};
 use kelson_storage::limits::CACHE_BYTES_DEFAULT;
 
 use super::archive::ArchiveSettings;
@@ -40,6 +40,8 @@ const WARNING_UNARY_DURATION_DEFAULT: Duration = Duration::from_millis(300);
 /// `--snapshot-count` and `--snapshot-catchup-entries` when set to 0. Source: etcd's defaults.
 const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
 const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
+/// Highest `--new-revision`. Clients that read JSON numbers as doubles would round a higher revision.
+const NEW_REVISION_MAX: u64 = 1 << 53;
 /// Longest `--restored`, in bytes.
 const TOKEN_BYTES_MAX: usize = 256;
 
@@ -133,6 +135,7 @@ pub(super) fn config(
             .enabled("LeaseCheckpoint")
             .then_some(lease_checkpoint_interval(values)?),
         restored: restored(values)?,
+        recovery_revision: recovery_revision(values, notes)?,
         storage: StorageSettings {
             compresses: values.bool("compression"),
             keys: KeySource::of(|name| values.text(name))?,
@@ -173,6 +176,23 @@ fn restored(values: &Values) -> Result<Option<String>, String> {
         return Err(format!("--restored has at most {TOKEN_BYTES_MAX} bytes"));
     }
     Ok(Some(token).filter(|token| !token.is_empty()))
+}
+
+fn recovery_revision(values: &Values, notes: &mut Vec<Note>) -> Result<RecoveryRevision, String> {
+    let (flag, revision) = match (values.uint("new-revision"), values.bool("keep-revision")) {
+        (0, false) => return Ok(RecoveryRevision::ByClock),
+        (0, true) => ("--keep-revision", RecoveryRevision::Kept),
+        (_, true) => return Err("--new-revision and --keep-revision exclude each other".to_owned()),
+        (revision @ ..=NEW_REVISION_MAX, _) => ("--new-revision", RecoveryRevision::Given(revision)),
+        _ => return Err(format!("--new-revision is at most {NEW_REVISION_MAX}")),
+    };
+    if values.text("restored").is_empty() && !values.bool("force-new-cluster") {
+        notes.push(Note::WithoutEffect {
+            setting: flag.to_owned(),
+            reason: "neither --restored nor --force-new-cluster is set",
+        });
+    }
+    Ok(revision)
 }
 
 fn fails_over_all_watches(values: &Values, notes: &mut Vec<Note>) -> bool {

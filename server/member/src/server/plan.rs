@@ -72,6 +72,7 @@ pub(super) fn node_config(
         warning_apply_duration: config.warning_apply_duration,
         joined: data_dir.has_joined(),
         force_new_cluster: config.membership.force_new_cluster,
+        recovery_revision: config.recovery_revision,
         strict_reconfig_check: config.membership.strict_reconfig_check,
         max_learners: config.membership.max_learners,
         advertised_urls: (config.cluster.advertise_peer_urls.iter())

@@ -7,16 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_raft::config::BootstrapMember;
+use kelson_raft::config::{BootstrapMember, RecoveryRevision};
 use kelson_raft::membership::join::{add, offer_to_found, replace};
 use kelson_raft::network::transport::Transport;
-use kelson_raft::offline::{declare_restored, forced_mark};
+use kelson_raft::offline::{declare_restored, forced_mark, request_raise};
 use kelson_storage::error::Fault;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::decision::{Data, Disk, Evidence, Facts, Mark, Outcome, Peers, decide};
+use super::decision::{Data, Disk, Evidence, Facts, Mark, Outcome, Peers, decide, raises_revision};
 use super::gather::peers::{PeerProbe, request_timeout};
 use super::{ServerError, gather, plan};
 use crate::config::Config;
@@ -215,6 +215,12 @@ impl<'p> Preparation<'p> {
             Outcome::FinishAdoption => adoption::finish(config).map_err(failure)?,
             Outcome::Resume => {
                 warn!(token, "resuming from a restored data directory");
+                let peers = self.peers.as_ref().map(|(_, peers)| peers);
+                let has_new_revision = matches!(config.recovery_revision, RecoveryRevision::Given(_));
+                // First, so that no crash leaves a restored directory without the request.
+                if raises_revision(disk, peers, has_new_revision) {
+                    request_raise(Arc::new(config.disk()), &config.data_dir).map_err(failure)?;
+                }
                 declare_restored(Arc::new(config.disk()), &config.data_dir).map_err(failure)?;
                 marks.set_token(token, true).map_err(failure)?;
             }

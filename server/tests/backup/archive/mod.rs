@@ -157,7 +157,7 @@ impl Archive {
         self.run(&format!("export {flags} {name}.db")).expect(flags);
         let [mut member] = cluster::<1>(&self.scratch, name);
         member
-            .restore(&kelson(), &format!("{name}.db"))
+            .restore_unchanged(&kelson(), &format!("{name}.db"))
             .expect("a restore");
         member.start(&kelson(), &[]);
         member.ready().await;

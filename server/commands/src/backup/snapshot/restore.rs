@@ -4,10 +4,11 @@ use std::io::{self, Write};
 
 use kelson_storage::encoding::Encoding;
 use kelson_storage::etcd::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite};
+use kelson_storage::revision::LONG_REVISION;
 
 use super::input::{self, Input};
 use super::replaced::Replaced;
-use super::revision::{LONG_REVISION, RevisionFlags};
+use super::revision::RevisionFlags;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, KEYS, WRITE_OUT};
@@ -25,6 +26,8 @@ pub(super) const COMMAND: Command = Command {
     summary: "Create a member's data directory from a snapshot.",
     about: "Create the data directory of one member of a new cluster from a snapshot of Kelson or of etcd 3.4 to 3.7. \
             Run it for each member with the same file, cluster flags and revision flags.\n\
+            The cluster starts above every revision that clients can have seen, and is compacted there, so that they \
+            list again. A single member takes that revision from the clock; several members need --new-revision.\n\
             FILE may be compressed with gzip, zstd or zip, or be - for standard input; it is then unpacked in \
             --data-dir. It may also be the data directory of a stopped member, or a copy of its member/snap/db.\n\
             The first encryption key encrypts the new directory, and all of them can decrypt FILE.",
@@ -39,14 +42,15 @@ pub(super) const COMMAND: Command = Command {
         Flag::value("initial-cluster-token", "etcd-cluster", "Makes the member and cluster ids differ from those of other clusters."),
         Flag::value("initial-advertise-peer-urls", "http://localhost:2380", "Peer URLs of this member."),
         Flag::switch("skip-hash-check", "false", "Do not verify the SHA-256 digest. A copy of etcd's member/snap/db has none."),
-        // The formula is that of `revision::clock_revision`: 100,000 revisions per second since the start
+        // The formula is that of `clock_revision`: 100,000 revisions per second since the start
         // of 2026.
         Flag::value("new-revision", "", "Start at this revision and compact there, so that clients list again. Compute it \
             once for all members: $(( ($(date +%s) - 1767225600) * 100000 ))."),
         Flag::value("bump-revision", "", "Raise the revision by this much instead, as etcdutl does. Needs --mark-compacted."),
         Flag::switch("mark-compacted", "false", "Compact at the raised revision."),
-        Flag::value("to-revision", "", "Drop all changes after this revision. Always raises the revision and compacts; give \
-            --new-revision too if the cluster has several members."),
+        Flag::value("to-revision", "", "Drop all changes after this revision. Always raises the revision and compacts."),
+        Flag::switch("keep-revision", "false", "Keep the snapshot's revision and history, as etcdutl does. Safe only if no \
+            client has seen a change that the snapshot lacks."),
         Flag::switch("compression", "true", "Compress the rows."),
         // For scripts that were written for etcdutl.
         Flag::ignored_value("initial-memory-map-size"),

@@ -7,22 +7,12 @@
 //! restore of a single member.
 
 use kelson_storage::etcd::{Database, Rewrite};
+use kelson_storage::revision::{LONG_REVISION, clock_revision, recovery_revision};
 
 use crate::common::arguments::Arguments;
 use crate::common::output::CommandError;
 use kelson_member::base::clock::wall_time;
 use kelson_member::config::bootstrap::Bootstrap;
-
-/// Revisions that a rollback without a clock leaves for the writes of the snapshot's cluster, and for those
-/// of each other rollback. That covers a week at 1,600 per second.
-const GAP: u64 = 1_000_000_000;
-
-/// The first revision with 15 digits. Lua's JSON library writes numbers with 14, so its clients would compare
-/// and watch with rounded revisions.
-pub(super) const LONG_REVISION: u64 = 100_000_000_000_000;
-
-/// The Unix time at which [`clock_revision`] is 0, in microseconds: the start of 2026 in UTC.
-const EPOCH_MICROSECONDS: u64 = 1_767_225_600_000_000;
 
 /// The flags that raise the revision of a restored cluster, or roll its data back.
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +27,12 @@ enum Target {
     Absolute(u64),
     /// `--bump-revision`.
     Relative(u64),
-    /// `--to-revision` alone, with its value.
-    Derived(u64),
+    /// Neither flag.
+    ByClock,
 }
 
 impl RevisionFlags {
-    /// Reads the revision flags; `None` if they keep the snapshot's revision and history.
+    /// Reads the revision flags; `None` for `--keep-revision`.
     pub(crate) fn parse(arguments: &Arguments) -> Result<Option<Self>, CommandError> {
         let new = arguments.number("new-revision")?;
         let bump = arguments.number("bump-revision")?;
@@ -51,6 +41,12 @@ impl RevisionFlags {
         let declines_bump_or_compaction =
             bump == Some(0) || (!marks_compacted && arguments.is_given("mark-compacted"));
         let refuse = |text: &str| Err(CommandError::syntax(text));
+        if arguments.is_set("keep-revision")? {
+            return match new.or(bump.filter(|bump| *bump > 0)).or(to_revision) {
+                None if !marks_compacted => Ok(None),
+                _ => refuse("--keep-revision excludes the flags that change the revision"),
+            };
+        }
         let target = match (new, bump, to_revision) {
             (_, _, Some(0)) => return refuse("--to-revision must be at least 1"),
             (Some(_), Some(_), _) => return refuse("--new-revision and --bump-revision exclude each other"),
@@ -64,8 +60,8 @@ impl RevisionFlags {
             }
             (Some(new), ..) => Target::Absolute(new),
             (_, Some(bump @ 1..), _) if marks_compacted || to_revision.is_some() => Target::Relative(bump),
-            (_, _, Some(to_revision)) => Target::Derived(to_revision),
-            (_, None | Some(0), _) if !marks_compacted => return Ok(None),
+            (_, _, Some(_)) => Target::ByClock,
+            (_, None | Some(0), _) if !marks_compacted => Target::ByClock,
             _ => return refuse("--bump-revision and --mark-compacted must be given together"),
         };
         Ok(Some(Self { target, to_revision }))
@@ -92,19 +88,23 @@ impl RevisionFlags {
                 }
                 (revision - snapshot_revision, true)
             }
-            Target::Derived(to_revision) => {
+            Target::ByClock => {
                 let (snapshot_revision, _) = source.newest()?;
-                let revision_by_clock =
-                    clock_revision(unix_microseconds(), snapshot_revision.max(old_revision));
+                let (now, known) = (unix_microseconds(), snapshot_revision.max(old_revision));
+                let revision = recovery_revision(now, known);
                 // Several members would read the clock at different times, and so start at different
                 // revisions.
-                let can_use_clock = cluster.members.len() == 1 && revision_by_clock > snapshot_revision;
-                if can_use_clock {
-                    (revision_by_clock - snapshot_revision, true)
-                } else {
-                    let dropped_revisions = snapshot_revision.saturating_sub(to_revision);
-                    (derived_bump(dropped_revisions, cluster.cluster_id), false)
+                if cluster.members.len() > 1 {
+                    return Err(CommandError::Failed(format!(
+                        "the members must agree on a revision above all that clients have seen: pass \
+                         --new-revision={revision}, with this same value on every member. If no client has seen a \
+                         change that the snapshot lacks, pass --keep-revision on every member instead"
+                    )));
                 }
+                (
+                    revision - snapshot_revision,
+                    revision == clock_revision(now, known),
+                )
             }
         };
         let to_revision = self.to_revision;
@@ -123,15 +123,6 @@ pub(crate) struct RevisionPlan {
     pub is_absolute: bool,
 }
 
-/// Returns the bump of a rollback by `dropped_revisions`, from what all members know. Each target has a range
-/// of its own, which is higher the further back it is. The cluster id, and so the token, selects a place
-/// within that range.
-fn derived_bump(dropped_revisions: u64, cluster_id: u64) -> u64 {
-    dropped_revisions
-        .saturating_mul(2 * GAP)
-        .saturating_add(GAP + cluster_id % GAP)
-}
-
 /// Returns what to add to the refusal of a revision that is not above `floor`.
 pub(super) fn higher_revision_hint(floor: u64) -> &'static str {
     match floor {
@@ -142,31 +133,7 @@ pub(super) fn higher_revision_hint(floor: u64) -> &'static str {
     }
 }
 
-/// Returns the revision for a restore at the Unix time `microseconds`. It rises by 100,000 per second, which
-/// is faster than a cluster's, and has 14 digits until 2057. If `floor`, the cluster's revision so far, has
-/// more digits, the result is `microseconds` itself.
-pub fn clock_revision(microseconds: u64, floor: u64) -> u64 {
-    match floor {
-        LONG_REVISION.. => microseconds,
-        _ => microseconds.saturating_sub(EPOCH_MICROSECONDS) / 10,
-    }
-}
-
 /// Returns the Unix time in microseconds. Only the wall clock orders two restores from one file.
 pub fn unix_microseconds() -> u64 {
     u64::try_from(wall_time().as_micros()).unwrap_or(0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_clock_has_fourteen_digits_until_2057_and_never_falls_below_a_longer_revision() {
-        let start_of_2057 = 2_745_532_800_000_000;
-        assert!(clock_revision(start_of_2057, 1) < LONG_REVISION);
-        assert_eq!(clock_revision(EPOCH_MICROSECONDS + 1_000_000, 1), 100_000);
-        assert_eq!(clock_revision(0, 1), 0);
-        assert_eq!(clock_revision(start_of_2057, EPOCH_MICROSECONDS), start_of_2057);
-    }
 }

@@ -17,6 +17,7 @@ use crate::setup::names::MemberAddress;
 use crate::setup::{members, syntax_error};
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
 #[rustfmt::skip]
@@ -25,13 +26,20 @@ pub(super) const COMMAND: Command = Command {
     synopsis: "DIR [NAME=ADDRESS...] [flags]",
     summary: "Recover from a permanent loss of quorum, using the newest surviving member.",
     about: "Stop all members, force a new cluster from the member with the newest log, and add the others to \
-         it. Their data is moved to member.old.N. Writes that never reached that member are lost.\n\
+         it. Their data is moved to member.old.N. Writes that never reached that member are lost. The \
+         revision is then raised and compacted, so that clients list again, unless the command has read the logs \
+         of a majority of the voters.\n\
          NAME=ADDRESS gives the new address of a member whose disk was moved, for example after a restore of \
          virtual machines.\n\
          The command refuses to run while the cluster has a quorum or could regain one, and while a host \
          that --without does not name is unreachable over SSH.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
-    flags: &[&[WITHOUT], CONSENT, CONNECTION],
+    flags: &[&[
+        WITHOUT,
+        Flag::switch("keep-revision", "false", "Keep the revision and the history, even if writes may be lost."),
+        Flag::switch("restored", "false", "The disks are copies from an earlier time, so raise the revision even with \
+            the logs of a majority."),
+    ], CONSENT, CONNECTION],
     run,
 };
 
@@ -42,6 +50,14 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let moved_members = moved_members
         .collect::<Result<Vec<_>, _>>()
         .map_err(syntax_error)?;
+    let keeps_revision = match (arguments.is_set("keep-revision")?, arguments.is_set("restored")?) {
+        (true, true) => {
+            return Err(CommandError::syntax(
+                "--keep-revision and --restored exclude each other",
+            ));
+        }
+        (keeps, is_restored) => (keeps || is_restored).then_some(keeps),
+    };
     let mut excluded_members = shared::excluded_members(arguments)?;
     // The advice to name a moved member can follow a command line that has left it out.
     excluded_members.retain(|name| !moved_members.iter().any(|member| member.name == *name));
@@ -67,6 +83,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             Record::default()
         }
     };
+    cluster.keeps_revision = keeps_revision;
     note_survivor(&mut cluster, &record);
     shared::prepare_new_members(&mut cluster, &mut directory)?;
     let goal = Goal {
@@ -86,8 +103,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         );
     } else {
         run.warnings.push(
-            "Acknowledged writes that never reached the survivor are LOST, and a write that had timed out may take effect. \
-             Afterwards, restart the clients that cache revisions, such as kube-apiserver."
+            "Acknowledged writes that never reached the survivor are LOST, and a write that had timed out may take effect."
                 .to_owned(),
         );
     }
@@ -153,7 +169,8 @@ fn plan_moves(
         .filter_map(|moved| shared::last_removed(directory, &moved.name, &original_locations));
     if !moved_members.is_empty() {
         notes.push(
-            "Make sure that the previous hosts stay off. Afterwards, give the clients the new endpoints."
+            "Make sure that the previous hosts stay off. Afterwards, give the clients the new endpoints. If the disks \
+             are copies from an earlier time, --restored is required."
                 .to_owned(),
         );
     }

@@ -46,6 +46,12 @@ pub(super) fn decide(world: &World, goal: &Goal, run_state: &RunState) -> Next {
     next
 }
 
+/// Whether `recover` has read the logs of a majority of the voters, so that the newest of them has every
+/// acknowledged write.
+pub(super) fn has_read_majority(world: &World, goal: &Goal, run_state: &RunState) -> bool {
+    recovery::has_read_majority(&Situation::new(world, goal, run_state))
+}
+
 /// Returns the result of the first rule that applies. Each rule relies on those before it.
 fn apply_rules(situation: &Situation<'_>) -> Next {
     let preparation = guards::refusal(situation).map(Next::Refuse)

@@ -99,7 +99,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
         Some(_) => ". Before any other command, delete unfinished.json in the cluster directory",
         None => "",
     };
-    let quorum = majority(voter_count(situation) + uncounted_members(situation));
+    let quorum = old_quorum(situation);
     let surviving_voters: Vec<_> = survivors(situation)
         .filter(|reachable| votes(situation, reachable.index) && can_rejoin(situation, *reachable))
         .collect();
@@ -179,6 +179,22 @@ fn uncounted_members(situation: &Situation<'_>) -> usize {
             .collect::<BTreeSet<_>>()
             .len(),
     }
+}
+
+/// Whether the run has read the logs of a majority of the voters. The log of a removed member does not count,
+/// because the cluster has continued without that member.
+pub(super) fn has_read_majority(situation: &Situation<'_>) -> bool {
+    let counts = |reachable: &Reachable<'_>| {
+        situation.run_state.log_ends.contains_key(&reachable.index)
+            && votes(situation, reachable.index)
+            && !reachable.host.was_removed
+    };
+    survivors(situation).filter(counts).count() >= old_quorum(situation)
+}
+
+/// Returns the size of a quorum of the old cluster.
+fn old_quorum(situation: &Situation<'_>) -> usize {
+    majority(voter_count(situation) + uncounted_members(situation))
 }
 
 /// Whether a survivor could be part of a quorum of the old cluster, if it were started.

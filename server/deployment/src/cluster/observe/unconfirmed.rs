@@ -32,7 +32,7 @@ use crate::setup::{certificate, revocation};
 
 /// The variables that say where a member and its data are, and which role it has. The commands plan with the
 /// cluster directory's values of these.
-const ALWAYS_DEPLOYED: [&str; 8] = [
+const ALWAYS_DEPLOYED: [&str; 10] = [
     "ETCD_DATA_DIR",
     "ETCD_WAL_DIR",
     "ETCD_LISTEN_PEER_URLS",
@@ -40,6 +40,8 @@ const ALWAYS_DEPLOYED: [&str; 8] = [
     "ETCD_REPLICA",
     "ETCD_WITNESS",
     "ETCD_RESTORED",
+    "ETCD_NEW_REVISION",
+    "ETCD_KEEP_REVISION",
     FORCE,
 ];
 

@@ -86,7 +86,8 @@ pub trait Platform {
         r#"pgrep -P "$1""#
     }
 
-    /// Returns what process `pid`, or else this process, has used. Returns `None` if the system does not tell.
+    /// Returns what process `pid`, or else this process, has used. Returns `None` if the system does not
+    /// tell.
     fn process_usage(&self, _pid: Option<i32>) -> Option<ProcessUsage> {
         None
     }

@@ -43,7 +43,8 @@ pub(super) const KELSON_ONLY: &[&str] = &[
     "fairness", "client-failover", "client-failover-all-watches", "compression", "encryption-key-file",
     "encryption-key-command", "lease-checkpoint-interval", "quota-prefix-bytes", "compact-near-quota",
     "enable-status-page", "leader-priority", "witness", "replica", "self-heal", "self-add", "self-add-instance",
-    "self-add-rejoin-delay", "self-add-seeds", "strict-bootstrap", "restored", "auth-root-password-file", "audit-log",
+    "self-add-rejoin-delay", "self-add-seeds", "strict-bootstrap", "restored", "new-revision", "keep-revision",
+    "auth-root-password-file", "audit-log",
 ];
 
 /// The groups of `--help`, and their flags.
@@ -321,6 +322,10 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             ""),
         flag("force-new-cluster", Bool, "false", Served,
             "Remove all other members at startup, to recover from the loss of a quorum."),
+        flag("new-revision", Uint, "0", Served,
+            "With --restored or --force-new-cluster, continue at this revision and compact there; 0: one from the clock. Kelson only."),
+        flag("keep-revision", Bool, "false", Served,
+            "With --restored or --force-new-cluster, keep the revision and the history; safe only if no write is lost. Kelson only."),
         flag("unsafe-no-fsync", Bool, "false", Served,
             "Disable fsync: a crash of the machine can lose data. For tests only."),
         flag("config-file", Text, "", Served,

@@ -215,6 +215,17 @@ fn with_new_token(peers: &Peers) -> Outcome {
     }
 }
 
+/// Whether a member that resumes with [`Outcome::Resume`] raises its revision.
+///
+/// If the restored cluster has a quorum already, the member catches up with that. A token that only replaces
+/// unreadable records comes with current data, unless it comes with a revision (`has_new_revision`).
+pub(crate) fn raises_revision(disk: &Disk, peers: Option<&Peers>, has_new_revision: bool) -> bool {
+    match disk.mark {
+        Some(Mark::Unreadable(_)) => has_new_revision,
+        _ => peers.is_none_or(|peers| quorum(peers).next().is_none()),
+    }
+}
+
 /// Returns the descriptions from those peers that belong to this member's cluster and have a quorum.
 fn quorum(peers: &Peers) -> impl Iterator<Item = &View> {
     let views = peers.views().map(|(_, view)| view);

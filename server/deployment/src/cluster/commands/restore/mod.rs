@@ -6,6 +6,7 @@ mod snapshot;
 use std::io::Write;
 
 use anyhow::{anyhow, bail};
+use kelson_storage::revision::recovery_revision;
 
 use self::snapshot::{Snapshot, Source};
 use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
@@ -16,16 +17,11 @@ use crate::cluster::observe::Site;
 use crate::cluster::run::{Consent, Run};
 use crate::cluster::world::{Goal, Recovery, Role, World};
 use crate::setup::secrets::new_token;
-use kelson_commands::backup::snapshot::revision::{clock_revision, unix_microseconds};
+use kelson_commands::backup::snapshot::revision::unix_microseconds;
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::command::{Command, Takes};
 use kelson_commands::common::flag::{Flag, IDENTITY};
 use kelson_commands::common::output::CommandError;
-
-/// How far the new revision jumps if the clock yields no higher revision than the known ones. The members
-/// accept writes until they are stopped, so their revision may exceed the one that they reported. The gap
-/// covers a week at 1,600 writes per second.
-const REVISION_GAP: u64 = 1_000_000_000;
 
 /// The warning of a run that continues an interrupted restore.
 const RESUME_WARNING: &str = "This finishes the restore that was interrupted, with the snapshot of that run. \
@@ -269,8 +265,5 @@ fn reported_revision(cluster: &Cluster) -> Option<u64> {
 /// restores.
 fn default_revision(cluster: &Cluster, snapshot_revision: u64) -> u64 {
     let highest_known_revision = reported_revision(cluster).unwrap_or(0).max(snapshot_revision);
-    match clock_revision(unix_microseconds(), highest_known_revision) {
-        time_based_revision if time_based_revision > highest_known_revision => time_based_revision,
-        _ => highest_known_revision.saturating_add(REVISION_GAP),
-    }
+    recovery_revision(unix_microseconds(), highest_known_revision)
 }

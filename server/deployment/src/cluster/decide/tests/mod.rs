@@ -135,6 +135,31 @@ fn a_command_that_is_interrupted_at_any_step_finishes_when_it_is_repeated() {
 }
 
 #[test]
+fn only_the_logs_of_a_majority_of_the_voters_show_that_no_write_is_lost() {
+    let mut operator = running(&[Voter, Voter, Voter, Replica]);
+    operator
+        .model
+        .computers
+        .iter_mut()
+        .for_each(|computer| computer.running = None);
+    let has_read_majority = |model: &Model, read: &[usize]| {
+        let run_state = RunState {
+            log_ends: read
+                .iter()
+                .map(|machine| (*machine, Default::default()))
+                .collect(),
+            ..RunState::default()
+        };
+        let intents: Vec<_> = (0..4).map(|index| (index, Intent::Keep)).collect();
+        super::has_read_majority(&model.observe(&intents, &run_state), &Goal::default(), &run_state)
+    };
+    assert!(has_read_majority(&operator.model, &[0, 1]));
+    assert!(!has_read_majority(&operator.model, &[0, 3]));
+    operator.model.computers[1].disk.as_mut().unwrap().was_removed = true;
+    assert!(!has_read_majority(&operator.model, &[0, 1]));
+}
+
+#[test]
 fn the_plan_has_the_steps_that_an_undisturbed_run_takes() {
     for (mut operator, command) in SHAPES.into_iter().flat_map(tasks) {
         assert_eq!(operator.run(&command), FINISHED);

@@ -1,0 +1,89 @@
+//! Keeps a copy of the database before a raise of the revision compacts its history.
+//!
+//! The copy has the database's own format, so its rows stay encrypted. The commands that read a snapshot read
+//! it too.
+
+use std::io;
+use std::path::Path;
+
+use kelson_storage::disk::{Disk, DiskFile, DiskSpace};
+
+use super::parent;
+use crate::config::NodeConfig;
+
+/// Size of one read and one write of the copy, in bytes.
+const CHUNK_BYTES: u64 = 1024 * 1024;
+
+/// Copies the database, which is durable at `revision` and has no writer, and logs the result. The recovery
+/// continues without the copy if that fails. It blocks.
+pub(super) fn keep(disk: &dyn Disk, config: &NodeConfig, revision: u64) {
+    let member = config.data_dir.join("member");
+    let (partial, kept) = (
+        member.join("before-raise.tmp"),
+        member.join(format!("before-raise-{revision}.db")),
+    );
+    match copy(disk, &config.database(), &partial, &kept) {
+        Ok(()) => tracing::warn!(
+            path = %kept.display(),
+            "kept a copy of the database with its history, for `kelson snapshot put-back`; delete it when you no longer \
+             need it"
+        ),
+        Err(error) => {
+            // The file may not exist, and the next attempt overwrites it.
+            let _ = disk.remove(&partial);
+            tracing::warn!(%error, "cannot keep a copy of the database; its history is discarded, and its keys are kept");
+        }
+    }
+}
+
+fn copy(disk: &dyn Disk, database: &Path, partial: &Path, kept: &Path) -> io::Result<()> {
+    let source = disk.open(database, false)?;
+    let length = source.length()?;
+    let bytes = source.disk_bytes().unwrap_or(length);
+    if let Some(space) = DiskSpace::of(disk, parent(kept))
+        && !has_room(space, bytes)
+    {
+        let what = format!("no room for {bytes} bytes, with {} free", space.free_bytes);
+        return Err(io::Error::new(io::ErrorKind::StorageFull, what));
+    }
+    let target = disk.open(partial, true)?;
+    target.set_length(0)?;
+    target.set_length(length)?;
+    copy_data(&*source, &*target)?;
+    target.sync()?;
+    disk.rename(partial, kept)?;
+    disk.sync_directory(parent(kept))
+}
+
+/// Whether a copy of `bytes` leaves the room that a backup leaves, and room for a snapshot from the leader.
+fn has_room(space: DiskSpace, bytes: u64) -> bool {
+    let left = space.backup_margin_bytes().max(bytes + space.reserve_bytes());
+    space.free_bytes >= bytes + left
+}
+
+/// Copies all of `source` but its holes.
+fn copy_data(source: &dyn DiskFile, target: &dyn DiskFile) -> io::Result<()> {
+    let (mut buffer, mut offset) = (Vec::new(), 0);
+    while let Some(data) = source.next_data(offset)? {
+        for start in data.clone().step_by(CHUNK_BYTES as usize) {
+            buffer.resize((data.end - start).min(CHUNK_BYTES) as usize, 0);
+            source.read_exact_at(&mut buffer, start)?;
+            target.write_all_at(&buffer, start)?;
+        }
+        offset = data.end;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_leaves_room_for_a_snapshot_of_the_same_size() {
+        let space = |free_gib: u64| DiskSpace::new(free_gib << 30, 20 << 30);
+        assert!(has_room(space(17), 8 << 30));
+        assert!(!has_room(space(16), 8 << 30));
+        assert!(!has_room(space(0), 1 << 20));
+    }
+}

@@ -1,0 +1,208 @@
+//! Raises the revision after a recovery that may have lost writes, and compacts there.
+//!
+//! Clients may have seen the revisions of the lost writes. If the cluster used those again, a watch would
+//! skip changes, and a compare could match a value that its client has never seen.
+//!
+//! The raise happens before consensus starts, and is no log entry, which an older release could not apply:
+//!
+//! 1. The member applies its whole log, and keeps a copy of the database.
+//! 2. One commit raises the revision, and moves the database to a position beyond the end of the log.
+//! 3. The directory is opened again. The log follows the database, as after a snapshot, and so is empty.
+//!
+//! No member can reach the raised state by replaying entries. A member that lacks it gets a snapshot.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kelson_storage::command::codec;
+use kelson_storage::disk::{Disk, SmallFile};
+use kelson_storage::error::Fault;
+use kelson_storage::revision::{LogPosition, recovery_revision};
+use openraft::EntryPayload;
+
+use super::{Opened, history_copy, unusable};
+use crate::amnesia::{restore, stopped};
+use crate::config::{NodeConfig, RecoveryRevision};
+use crate::environment::Environment;
+use crate::type_config::Vote;
+
+/// Asks the next start on `data_dir`, which was declared restored, to raise the revision. It blocks.
+///
+/// # Errors
+/// [`Fault::Io`].
+pub fn request_raise(disk: Arc<dyn Disk>, data_dir: &Path) -> Result<(), Fault> {
+    request_file(disk, data_dir).replace(b"")
+}
+
+fn request_file(disk: Arc<dyn Disk>, data_dir: &Path) -> SmallFile {
+    SmallFile::new(disk, data_dir.join("member").join("raise"))
+}
+
+/// Returns the position in the `text` of a [`Request`].
+fn end_in(text: &[u8]) -> Option<LogPosition> {
+    let (term, index) = str::from_utf8(text).ok()?.split_once(' ')?;
+    let (term, index) = (term.parse().ok()?, index.parse().ok()?);
+    Some(LogPosition { term, index })
+}
+
+/// The file `member/raise` of a restored directory. It is empty until the raise begins, and then holds the
+/// term and the index at which the copy's log ended.
+pub(super) struct Request<'r> {
+    file: SmallFile,
+    environment: &'r Environment,
+    config: &'r NodeConfig,
+}
+
+impl<'r> Request<'r> {
+    pub(super) fn of(environment: &'r Environment, config: &'r NodeConfig) -> Self {
+        Self {
+            file: request_file(environment.disk.clone(), &config.data_dir),
+            environment,
+            config,
+        }
+    }
+
+    /// Whether the revision has yet to be raised.
+    pub(super) fn is_open(&self, opened: &Opened) -> Result<bool, Fault> {
+        let is_due = |text: Vec<u8>| text.is_empty() || end_in(&text) == opened.recovered.last;
+        // No process has run on a directory that `kelson snapshot restore` has just given its revision. One
+        // with records has taken part in its cluster since the request.
+        Ok(self.file.read()?.is_some_and(is_due)
+            && opened.recovered.incarnation > 0
+            && opened.term(self.config)? > 0
+            && !stopped::has_records(&self.environment.disk, &self.config.data_dir)?)
+    }
+
+    /// Returns where the copy's log ended, if the revision was raised and the log has no entry since.
+    fn end_before_raise(&self, opened: &Opened) -> Result<Option<LogPosition>, Fault> {
+        let end = self.file.read()?.and_then(|text| end_in(&text));
+        let last = opened.recovered.last.unwrap_or_default();
+        Ok(end.filter(|end| restore::is_raised_from(*end, last)))
+    }
+
+    /// Deletes the request.
+    pub(super) fn withdraw(&self) -> Result<(), Fault> {
+        self.file.remove()
+    }
+
+    /// Raises the revision if the request is open, and returns the directory in its new state. A crash at any
+    /// point is safe to repeat. It blocks.
+    pub(super) fn carry_out(
+        &self,
+        mut opened: Opened,
+        reopen: impl FnOnce() -> Result<Opened, Fault>,
+    ) -> Result<Opened, Fault> {
+        if self.is_open(&opened)?
+            && let Some(end) = opened.recovered.last
+            && let Some(revision) = self.agreed_revision(&opened, end)?
+        {
+            self.file
+                .replace(format!("{} {}", end.term, end.index).as_bytes())?;
+            prepare(&mut opened, self.environment, self.config, end)?;
+            commit(opened, revision, restore::raised_position(end, revision))?;
+            opened = reopen()?;
+        }
+        opened.end_before_raise = self.end_before_raise(&opened)?;
+        if opened.end_before_raise.is_none() {
+            self.withdraw()?;
+        }
+        Ok(opened)
+    }
+
+    /// Returns the revision that every voter chooses; `None` if this member keeps its own.
+    fn agreed_revision(&self, opened: &Opened, end: LogPosition) -> Result<Option<u64>, Fault> {
+        let config = self.config;
+        let membership = opened.newest_membership(config)?.unwrap_or_default();
+        // A learner never leads, and gets the raised state as a snapshot.
+        if !membership.voter_ids().any(|voter| voter == config.id) {
+            return Ok(None);
+        }
+        match choose_revision(opened, self.environment, config, end)? {
+            Some(revision)
+                if config.recovery_revision == RecoveryRevision::ByClock
+                    && membership.voter_ids().count() > 1 =>
+            {
+                let what = format!(
+                    "cannot resume from a copy: the members must agree on a revision above all that clients have seen. \
+                     The data is unchanged. Add --new-revision={revision}, with this same value on every member, whatever \
+                     value the others print. If the copies lack no write, add --keep-revision on every member instead"
+                );
+                Err(unusable(&config.data_dir, what))
+            }
+            chosen => Ok(chosen),
+        }
+    }
+}
+
+/// Returns the revision at which this member continues with its log up to `last`; `None` if it keeps its
+/// own. It changes nothing, and blocks.
+pub(super) fn choose_revision(
+    opened: &Opened,
+    environment: &Environment,
+    config: &NodeConfig,
+    last: LogPosition,
+) -> Result<Option<u64>, Fault> {
+    // Each command adds at most one revision.
+    let mut known = opened.store.reader().revision();
+    opened.scan_unapplied(config, Some(last), |_, payload| {
+        if let EntryPayload::Normal(batch) = payload {
+            known += codec::decode_batch(&batch.proposals()).count() as u64;
+        }
+        true
+    })?;
+    let by_clock = recovery_revision(environment.executor.unix_micros(), known);
+    match config.recovery_revision {
+        RecoveryRevision::Kept => Ok(None),
+        RecoveryRevision::ByClock => Ok(Some(by_clock)),
+        RecoveryRevision::Given(revision) if revision > known => Ok(Some(revision)),
+        RecoveryRevision::Given(_) => {
+            let what = format!(
+                "--new-revision must be above {known}, which this member's data may reach, and above all that clients \
+                 have seen, as {by_clock} is. The data is unchanged"
+            );
+            Err(unusable(&config.data_dir, what))
+        }
+    }
+}
+
+/// Applies the log up to `last`, and keeps a copy of the resulting database. It blocks.
+pub(super) fn prepare(
+    opened: &mut Opened,
+    environment: &Environment,
+    config: &NodeConfig,
+    last: LogPosition,
+) -> Result<(), Fault> {
+    opened.apply_up_to(config, last)?;
+    history_copy::keep(&*environment.disk, config, opened.store.reader().revision());
+    Ok(())
+}
+
+/// Raises the revision of a prepared directory to `revision` at the log position `at`, and closes the
+/// directory. It blocks.
+pub(super) fn commit(opened: Opened, revision: u64, at: LogPosition) -> Result<(), Fault> {
+    let former = opened.store.reader().revision();
+    opened.store.raise_revision(revision, at)?;
+    tracing::warn!(
+        "former-revision" = former,
+        revision,
+        "raised the revision and compacted there, so that clients list again"
+    );
+    Ok(())
+}
+
+/// Gives a raised copy the vote of a restored member, if it has none yet, as at feature level 1. A vote must
+/// not be older than the log. It blocks.
+pub(super) fn enter_term(
+    opened: &mut Opened,
+    environment: &Environment,
+    config: &NodeConfig,
+) -> Result<(), Fault> {
+    let term = opened.term(config)?;
+    let voted = opened.vote(config)?.map_or(0, |vote| vote.leader_id.term);
+    if opened.end_before_raise.is_some() && voted < term {
+        let term = restore::term_after(term, environment.executor.random());
+        opened.save_vote(&Vote::new(term, restore::NO_CANDIDATE));
+        opened.wal.flush(true)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,170 @@
+//! The revision after `--force-new-cluster` and `--restored`.
+
+use std::path::PathBuf;
+
+use kelson_launcher::client::single;
+use kelson_launcher::{command_in, copy, outcome};
+use kelson_proto::etcdserverpb as pb;
+
+use crate::cluster::changes::LENIENT;
+use crate::cluster::members::Members;
+use crate::cluster::settings::{MEMBERS, kelson};
+
+/// Whether `member` can read the key `k` at `revision`. Any refusal must be that of a compaction.
+async fn has_history(cluster: &Members, member: usize, revision: i64) -> bool {
+    let range = pb::RangeRequest {
+        revision,
+        ..single("k")
+    };
+    let refusal = cluster.client(member).range(range).await.err();
+    refusal
+        .inspect(|status| assert!(status.message().contains("compacted"), "{status}"))
+        .is_none()
+}
+
+/// Returns the copies of the database that `member` has kept before a raise.
+fn kept_copies(cluster: &Members, member: usize) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(cluster.data(member).join("member")).expect("own data");
+    let kept = files
+        .flatten()
+        .filter(|file| file.file_name().to_string_lossy().starts_with("before-raise"));
+    kept.map(|file| file.path()).collect()
+}
+
+async fn restart(cluster: &mut Members, member: usize) {
+    cluster.kill(member);
+    cluster.spawn(member);
+    cluster.wait_until_healthy().await;
+}
+
+/// Waits for `member` to exit with 1, and returns its last line.
+async fn refusal(cluster: &mut Members, member: usize) -> String {
+    cluster.spawn(member);
+    assert_eq!(cluster[member].ended().await.code(), Some(1));
+    cluster.log(member).lines().last().unwrap_or_default().to_owned()
+}
+
+fn take_copy(cluster: &mut Members, member: usize) {
+    cluster.kill(member);
+    copy(cluster.data(member), &cluster.data(member).with_extension("copy"));
+}
+
+fn put_back(cluster: &mut Members, member: usize, token: &str) {
+    cluster.kill(member);
+    cluster[member].wipe();
+    copy(&cluster.data(member).with_extension("copy"), cluster.data(member));
+    cluster.set_flag(member, "restored", token);
+}
+
+#[tokio::test]
+async fn a_forced_member_starts_above_the_lost_writes_and_keeps_its_history_in_a_file() {
+    let mut cluster = Members::start_light(&kelson(), &[LENIENT]).await;
+    let first = cluster.client(0).put("k", "first").await;
+    cluster.client(0).put("k", "second").await;
+    cluster.kill(0);
+    cluster.leader_after(1, 0).await;
+    let seen = cluster.client(1).put("k", "lost").await;
+    (1..MEMBERS).for_each(|member| cluster.kill(member));
+
+    cluster.set_flag(0, "force-new-cluster", "true");
+    cluster.set_flag(0, "new-revision", "2");
+    assert!(
+        refusal(&mut cluster, 0)
+            .await
+            .contains("--new-revision must be above")
+    );
+    cluster.set_flag(0, "new-revision", "0");
+    restart(&mut cluster, 0).await;
+    let raised = cluster.client(0).revision().await;
+    assert!(raised > seen && !has_history(&cluster, 0, seen).await);
+    assert_eq!(cluster.client(0).get("k").await.unwrap().value, "second");
+
+    // The member is alone now, so the flag changes nothing.
+    assert_eq!(cluster.client(0).put("other", "v").await, raised + 1);
+    restart(&mut cluster, 0).await;
+    assert_eq!(cluster.client(0).revision().await, raised + 1);
+    assert!(has_history(&cluster, 0, raised).await);
+
+    let [kept] = &kept_copies(&cluster, 0)[..] else {
+        panic!("{:?}", kept_copies(&cluster, 0));
+    };
+    let mut put_back = command_in(&kelson(), &cluster[0].scratch);
+    put_back.args(["snapshot", "put-back"]).arg(kept);
+    put_back.args([
+        "--exact=k",
+        "--replace",
+        "--apply",
+        &format!("--revision={first}"),
+    ]);
+    outcome(put_back.args(["--endpoints", cluster.endpoint(0)])).unwrap();
+    assert_eq!(cluster.client(0).get("k").await.unwrap().value, "first");
+
+    // The raised state is in no log, so a new member must get it as a snapshot.
+    cluster.wipe(1);
+    cluster.add(0, 1).await;
+    cluster.start_voter(1).await;
+    let revision = cluster.client(1).put("k", "two members").await;
+    assert_eq!(revision, raised + 3);
+    cluster.assert_equal_hashes(revision).await;
+}
+
+#[tokio::test]
+async fn a_single_member_is_raised_once_for_each_token_and_not_by_a_force() {
+    let mut cluster = Members::start_single(&[]).await;
+    let first = cluster.client(0).put("k", "first").await;
+    let second = cluster.client(0).put("k", "second").await;
+    cluster.set_flag(0, "force-new-cluster", "true");
+    restart(&mut cluster, 0).await;
+    assert_eq!(cluster.client(0).revision().await, second);
+    assert!(has_history(&cluster, 0, first).await && kept_copies(&cluster, 0).is_empty());
+
+    cluster.set_flag(0, "force-new-cluster", "false");
+    take_copy(&mut cluster, 0);
+    let mut seen = second;
+    for token in ["one", "two"] {
+        put_back(&mut cluster, 0, token);
+        restart(&mut cluster, 0).await;
+        let next = cluster.client(0).put("k", token).await;
+        assert!(next > seen + 1 && !has_history(&cluster, 0, seen).await);
+        restart(&mut cluster, 0).await;
+        assert_eq!(cluster.client(0).revision().await, next);
+        seen = next;
+    }
+}
+
+#[tokio::test]
+async fn copies_of_different_ages_resume_at_the_revision_that_their_refusal_names() {
+    let mut cluster = Members::start_light(&kelson(), &[]).await;
+    for member in 0..MEMBERS {
+        cluster
+            .client(member)
+            .put("k", &format!("in copy {member}"))
+            .await;
+        take_copy(&mut cluster, member);
+        restart(&mut cluster, member).await;
+    }
+    let seen = cluster.client(0).put("k", "lost").await;
+    (0..MEMBERS).for_each(|member| cluster.kill(member));
+    (0..MEMBERS).for_each(|member| put_back(&mut cluster, member, "incident"));
+
+    // A service manager repeats the start.
+    refusal(&mut cluster, 2).await;
+    let refusal = refusal(&mut cluster, 2).await;
+    let (_, advice) = refusal.split_once("--new-revision=").expect(&refusal);
+    let (revision, _) = advice.split_once(',').expect(&refusal);
+    for member in [2, 1] {
+        cluster.set_flag(member, "new-revision", revision);
+        cluster.spawn(member);
+    }
+    cluster.wait_until_healthy().await;
+    // A member that finds the restored cluster running needs no revision.
+    restart(&mut cluster, 0).await;
+    let revision: i64 = revision.parse().unwrap();
+    for member in 0..MEMBERS {
+        assert_eq!(cluster.client(member).get("k").await.unwrap().value, "in copy 2");
+        assert_eq!(cluster.client(member).revision().await, revision);
+        assert!(!has_history(&cluster, member, seen).await);
+    }
+    assert_eq!(cluster.client(0).put("k", "next").await, revision + 1);
+    cluster.assert_equal_hashes(revision + 1).await;
+}
