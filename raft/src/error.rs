@@ -117,11 +117,17 @@ pub enum ChangeError {
     Stopped,
 }
 
-/// Returns `text` as one word of a POSIX shell, for a command that a message suggests. NUL, which no word can
-/// hold, is left out.
+/// Returns `text` as one argument of a command for a POSIX shell. No argument can hold NUL, so NUL is left
+/// out. Ordinary paths, URLs and words such as `a=b,c` get no quotes.
 pub fn shell_word(text: &str) -> String {
+    let quote = |text: &str| shlex::try_quote(text).expect("NUL was removed").into_owned();
     let text = text.replace('\0', "");
-    shlex::try_quote(&text).map(Into::into).unwrap_or_default()
+    // shlex also quotes these characters, which are special only in a command's name or between braces.
+    let masked = text.replace(['=', ',', '%'], "_");
+    match quote(&masked) == masked {
+        true => text,
+        false => quote(&text),
+    }
 }
 
 /// Returns etcd's error for member `id`, which `informant` knows from a run that its directory lacks.

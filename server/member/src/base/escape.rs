@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use data_encoding::HEXLOWER_PERMISSIVE;
+pub use kelson_raft::error::shell_word;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 
 /// The ASCII characters that are escaped in the value of a URL's query parameter.
@@ -11,19 +12,6 @@ pub const QUERY_VALUE_ESCAPES: &AsciiSet = NON_ALPHANUMERIC;
 
 /// The ASCII characters that are escaped in a gRPC status message. Source: gRPC's `PROTOCOL-HTTP2.md`.
 pub(crate) const GRPC_MESSAGE_ESCAPES: &AsciiSet = &CONTROLS.add(b'%');
-
-/// Returns `text` as one argument of a command for a POSIX shell. No argument can hold NUL, so NUL is left
-/// out. Ordinary paths, URLs and words such as `a=b,c` get no quotes.
-pub fn shell_word(text: &str) -> String {
-    let quote = |text: &str| shlex::try_quote(text).expect("NUL was removed").into_owned();
-    let text = text.replace('\0', "");
-    // shlex also quotes these characters, which are special only in a command's name or between braces.
-    let masked = text.replace(['=', ',', '%'], "_");
-    match quote(&masked) == masked {
-        true => text,
-        false => quote(&text),
-    }
-}
 
 /// Returns `bytes` as lowercase hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {

@@ -81,7 +81,7 @@ impl ServiceContext {
     }
 
     /// Names the caller in a command whose permissions apply checks. While auth is disabled the command stays
-    /// anonymous, so that it costs nothing and release 0.1.0 can decode it, unless the archive records who
+    /// anonymous, so that it costs nothing, unless the archive records who
     /// sent it.
     pub(super) fn attribute(&self, command: Command) -> Command {
         use Operation::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};

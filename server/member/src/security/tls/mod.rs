@@ -54,7 +54,6 @@ pub(crate) use self::flaws::{Flaw, FlawKind};
 use self::key_pair::ReloadedPair;
 pub use self::name::common_name_in;
 use self::open_clients::ClientTrust;
-// Also the path of release 0.1.0.
 pub use self::rejections::{Endpoint, Rejections};
 use self::reload::Reloaded;
 pub use self::san::belongs_to;
