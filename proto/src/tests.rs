@@ -141,5 +141,6 @@ fn hello_round_trips() {
         version: 1,
         purpose: 2,
         refusal: "cluster ID mismatch".to_owned(),
+        ..Default::default()
     });
 }

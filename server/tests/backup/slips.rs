@@ -7,7 +7,7 @@ use kelson_launcher::{Member, command, eventually};
 
 use crate::backup::data::Client;
 use crate::backup::member::{cluster, start_all};
-use crate::backup::tools::{kelson, run};
+use crate::backup::tools::{kelson, run, shell};
 
 /// Runs a command of `kelson` on the directories of `member`, or on the kept directory `kept` among them.
 fn tool(member: &Member, kept: &str, line: &str) -> Result<String, String> {

@@ -1,5 +1,6 @@
 //! Tests of frames on their way from a writer to a reader.
 
+use kelson_proto::peer;
 use std::sync::Arc;
 use std::time::Duration;
 

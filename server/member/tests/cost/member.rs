@@ -23,7 +23,7 @@ use kelson_raft::runtime::executor::{Executor, Tasks};
 use kelson_raft::runtime::sim_process::{BlockingScheduler, Job, SimProcess};
 use kelson_storage::auth::{Actor, AuthChange, ROOT};
 use kelson_storage::command::Command;
-use kelson_storage::disk::{Disk, DiskFile, DiskSpace};
+use kelson_storage::disk::{Disk, DiskFile, DiskSpace, SpaceReport};
 use kelson_storage::feature_level::FeatureLevel;
 use kelson_storage::testing::FaultyDisk;
 use prost::Message;
@@ -170,7 +170,7 @@ impl Member {
                 key: prefix.into(),
                 ..Default::default()
             };
-            requests.create_as(Some(user.into()), create).await.unwrap();
+            requests.create_as(Some(Actor::named(user)), create).await.unwrap();
             let created = responses.next().await.unwrap();
             assert!(created.created && !created.canceled);
         }
@@ -241,7 +241,7 @@ impl Disk for Volume {
         self.0.exists(path)
     }
 
-    fn space(&self, _path: &Path) -> io::Result<DiskSpace> {
-        Ok(self.1)
+    fn space(&self, _path: &Path) -> io::Result<SpaceReport> {
+        Ok(self.1.into())
     }
 }
