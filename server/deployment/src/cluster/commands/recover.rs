@@ -37,7 +37,7 @@ pub(super) const COMMAND: Command = Command {
     flags: &[&[
         WITHOUT,
         Flag::switch("keep-revision", "false", "Keep the revision and the history, even if writes may be lost."),
-        Flag::switch("restored", "false", "The disks are copies from an earlier time, so raise the revision even with \
+        Flag::switch("from-copies", "false", "The disks are copies from an earlier time, so raise the revision even with \
             the logs of a majority."),
     ], CONSENT, CONNECTION],
     run,
@@ -50,10 +50,10 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let moved_members = moved_members
         .collect::<Result<Vec<_>, _>>()
         .map_err(syntax_error)?;
-    let keeps_revision = match (arguments.is_set("keep-revision")?, arguments.is_set("restored")?) {
+    let keeps_revision = match (arguments.is_set("keep-revision")?, arguments.is_set("from-copies")?) {
         (true, true) => {
             return Err(CommandError::syntax(
-                "--keep-revision and --restored exclude each other",
+                "--keep-revision and --from-copies exclude each other",
             ));
         }
         (keeps, is_restored) => (keeps || is_restored).then_some(keeps),
@@ -170,7 +170,7 @@ fn plan_moves(
     if !moved_members.is_empty() {
         notes.push(
             "Make sure that the previous hosts stay off. Afterwards, give the clients the new endpoints. If the disks \
-             are copies from an earlier time, --restored is required."
+             are copies from an earlier time, --from-copies is required."
                 .to_owned(),
         );
     }
