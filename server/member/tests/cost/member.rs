@@ -170,7 +170,10 @@ impl Member {
                 key: prefix.into(),
                 ..Default::default()
             };
-            requests.create_as(Some(Actor::named(user)), create).await.unwrap();
+            requests
+                .create_as(Some(Actor::named(user)), create)
+                .await
+                .unwrap();
             let created = responses.next().await.unwrap();
             assert!(created.created && !created.canceled);
         }

@@ -50,7 +50,10 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let moved_members = moved_members
         .collect::<Result<Vec<_>, _>>()
         .map_err(syntax_error)?;
-    let keeps_revision = match (arguments.is_set("keep-revision")?, arguments.is_set("from-copies")?) {
+    let keeps_revision = match (
+        arguments.is_set("keep-revision")?,
+        arguments.is_set("from-copies")?,
+    ) {
         (true, true) => {
             return Err(CommandError::syntax(
                 "--keep-revision and --from-copies exclude each other",
