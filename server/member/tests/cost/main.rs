@@ -19,6 +19,7 @@ mod full_volume;
 mod member;
 mod meter;
 mod requests;
+mod scattered;
 mod shape;
 mod trial;
 

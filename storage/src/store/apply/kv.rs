@@ -225,7 +225,6 @@ impl Applying<'_> {
         if mutant!("empty-delete-revision") && count == 0 {
             self.revision += 1;
         }
-        responder.before_deletion(self, count);
         // The index cannot change during a scan, so the keys are copied from it in batches.
         let (mut keys_left, mut last_deleted) = (count, None::<Box<[u8]>>);
         while keys_left > 0 {

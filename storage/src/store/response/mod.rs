@@ -164,11 +164,6 @@ impl<'a> Responder<'a> {
         self.saved_keys.before_change(&state.index, revision, old);
     }
 
-    /// Announces the deletion of a range of `keys` live keys.
-    pub(crate) fn before_deletion(&mut self, state: &State, keys: u64) {
-        self.saved_keys.before_deletion(&state.index, keys);
-    }
-
     /// Handles a range. Returns its result if it is read inline, and an empty one otherwise.
     pub(crate) fn range(&mut self, state: &State, range: &Range) -> Result<RangeResult, Fault> {
         let operation = self.operations;

@@ -17,13 +17,10 @@ use crate::mvcc::index::{Index, IndexRoot, KeyMeta};
 use crate::mvcc::range::{Earlier, Replaced, Span};
 use crate::revision::Revision;
 
-/// The number of new keys after which a period ends, because a scan must pass over those in its range. A
-/// lower number keeps more roots.
-const ADDED_KEYS_MAX: usize = if cfg!(test) { 16 } else { 256 };
-
-/// The number of keys above which a deletion ends the period before it begins. Copying the leaves of that
-/// many neighbouring keys takes about as much memory as recording their entries.
-const DELETED_KEYS_MAX: u64 = if cfg!(test) { 16 } else { 256 };
+/// The steps after which a period ends. Each read's scan may have to pass over the keys that were added after
+/// it, whereas each further root makes the following writes copy their leaves again. With this number, a
+/// request of the default maximum size has about a dozen periods at most.
+const PASSES_MAX: usize = if cfg!(test) { 256 } else { 1 << 24 };
 
 /// The root for the reads that need none.
 static EMPTY_ROOT: LazyLock<IndexRoot> = LazyLock::new(IndexRoot::default);
@@ -49,7 +46,9 @@ pub(super) struct SavedKeys {
 #[derive(Default)]
 struct Period {
     replaced: Replaced,
-    added_keys: usize,
+    reads: usize,
+    /// For each added key, the number of reads before it.
+    passes: usize,
 }
 
 impl SavedKeys {
@@ -60,12 +59,16 @@ impl SavedKeys {
         }
         match span.count(index.view()) {
             0 => Saved::Only(None),
-            keys => Saved::Undone {
-                period: self.ended.len(),
-                seen: self.open.get_or_insert_default().replaced.count(),
-                keys,
-                bytes: span.bytes(index.view()),
-            },
+            keys => {
+                let period = self.open.get_or_insert_default();
+                period.reads += 1;
+                Saved::Undone {
+                    period: self.ended.len(),
+                    seen: period.replaced.count(),
+                    keys,
+                    bytes: span.bytes(index.view()),
+                }
+            }
         }
     }
 
@@ -73,18 +76,11 @@ impl SavedKeys {
     pub(super) fn before_change(&mut self, index: &Index, revision: Revision, old: Option<KeyMeta>) {
         match &mut self.open {
             None => {}
-            Some(period) if period.added_keys == ADDED_KEYS_MAX => self.end_period(index),
+            Some(period) if period.passes >= PASSES_MAX => self.end_period(index),
             Some(period) => {
-                period.added_keys += usize::from(old.is_none());
+                period.passes += if old.is_none() { period.reads } else { 0 };
                 period.replaced.push(revision, old);
             }
-        }
-    }
-
-    /// Announces the deletion of a range of `keys` live keys.
-    pub(super) fn before_deletion(&mut self, index: &Index, keys: u64) {
-        if keys > DELETED_KEYS_MAX {
-            self.end_period(index);
         }
     }
 

@@ -220,7 +220,16 @@ fn deferred_reads_see_the_state_at_their_place_in_the_transaction() {
         for (_, query) in &deferred.reads {
             let whole = query.read_within(&mut { usize::MAX }).unwrap().unwrap();
             assert_eq!(query.keys(), whole.count);
-            assert_eq!(query.measure(1 << 20).unwrap(), RangeSize::of(&whole));
+            // A cursor that sorts by value holds the values, even if it returns only keys.
+            let (measured, returned) = (query.measure(1 << 20).unwrap(), RangeSize::of(&whole));
+            let largest_record = measured.largest_record.max(returned.largest_record);
+            assert_eq!(
+                measured,
+                RangeSize {
+                    largest_record,
+                    ..returned
+                }
+            );
             let mut cursor = query.cursor();
             let batches = std::iter::repeat_with(|| cursor.next_batch(1000, SortLimits::new(1000, 1 << 20)));
             let streamed = batches.map(Result::unwrap).take_while(|batch| !batch.is_empty());
