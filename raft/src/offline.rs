@@ -28,7 +28,7 @@ pub use crate::amnesia::restore::is_restored_between;
 pub use crate::amnesia::stopped::{
     Records, declare_restored, has_records, records, refusal, was_refused_empty,
 };
-pub use crate::node::recovery::{forced_mark, request_raise};
+pub use crate::node::recovery::{forced_mark, missing_revision, request_raise};
 pub use crate::quarantine::{refuse_diverged, refuse_diverged_member, refuse_outvoted};
 
 /// The decoded content of a log entry.

@@ -141,7 +141,7 @@ async fn twice_and_with_one_member_forgotten() {
         restore(&mut drill, &copies, &ALL).await;
         // The newest copy wins if it runs when the others start.
         drill.spawn(newest);
-        drill.wait_for_log(newest, "serving peer traffic").await;
+        drill.wait_for_log(newest, "waiting to resume from a copy").await;
         drill.spawn_in_any_order(&[oldest, middle]).await;
         drill.write_through_all(&ALL).await;
 

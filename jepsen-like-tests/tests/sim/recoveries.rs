@@ -82,3 +82,28 @@ fn restored_members_reuse_no_revision_wherever_the_power_of_one_fails() {
         });
     }
 }
+
+#[test]
+fn the_newest_copy_is_kept_although_its_raise_is_slow() {
+    Script::run(async |cluster| {
+        cluster.put(1, "older").await;
+        sleep(Duration::from_secs(1)).await;
+        let older = [2, 3].map(|member| (member, cluster.copy_disk(member)));
+        cluster.put(1, "kept").await;
+        sleep(Duration::from_secs(1)).await;
+        let newest = cluster.copy_disk(1);
+        let seen = write_and_stop(cluster).await;
+        cluster.begin_restore(1, newest, 1_000_000);
+        sleep(Duration::from_secs(1)).await;
+        cluster.slow_down_calls(1, Duration::from_secs(30));
+        for (member, copy) in older {
+            cluster.begin_restore(member, copy, 1_000_000);
+        }
+        sleep(Duration::from_secs(10)).await;
+        cluster.slow_down_calls(1, Duration::ZERO);
+        sleep(Duration::from_secs(40)).await;
+        for member in MEMBERS {
+            assert_not_misled(cluster, member, seen).await;
+        }
+    });
+}

@@ -404,6 +404,9 @@ pub struct ClusterReply {
     /// the members that the leader will promote
     #[prost(fixed64, repeated, tag = "18")]
     pub joining_voters: ::prost::alloc::vec::Vec<u64>,
+    /// the sender's --new-revision, if it has raised its revision to that or is about to
+    #[prost(uint64, tag = "19")]
+    pub new_revision: u64,
 }
 /// From a member that has started on etcd's data directory and has yet to convert it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

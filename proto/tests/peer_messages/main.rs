@@ -380,6 +380,7 @@ fn joining_and_adoption_keep_their_bytes() {
             applied_term: Some(0),
             resumed_with: Some(String::new()),
             joining_voters: vec![18, 19],
+            new_revision: 0,
         },
     );
     assert_bytes(

@@ -7,6 +7,7 @@ use kelson_storage::member::MemberRecord;
 
 use super::PeerService;
 use crate::codec::{invalid, log_id_message};
+use crate::config::RecoveryRevision;
 use crate::error::ChangeError;
 use crate::membership::MemberChange;
 use crate::membership::rules::Role;
@@ -140,6 +141,10 @@ impl PeerService {
             applied_term: applied.map(|at| at.term),
             resumed_with: self.changes.config.resumed_with.clone(),
             joining_voters: joining.into_iter().collect(),
+            new_revision: match self.changes.config.recovery_revision {
+                RecoveryRevision::Given(revision) if revision <= local.store.revision() => revision,
+                _ => 0,
+            },
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The revision after `--force-new-cluster` and `--restored`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use kelson_launcher::client::single;
+use kelson_launcher::client::{put, single};
 use kelson_launcher::{command_in, copy, outcome};
 use kelson_proto::etcdserverpb as pb;
 
@@ -109,7 +110,7 @@ async fn a_forced_member_starts_above_the_lost_writes_and_keeps_its_history_in_a
 }
 
 #[tokio::test]
-async fn a_single_member_is_raised_once_for_each_token_and_not_by_a_force() {
+async fn a_single_member_is_raised_once_for_each_token_and_by_a_force_only_on_request() {
     let mut cluster = Members::start_single(&[]).await;
     let first = cluster.client(0).put("k", "first").await;
     let second = cluster.client(0).put("k", "second").await;
@@ -129,6 +130,13 @@ async fn a_single_member_is_raised_once_for_each_token_and_not_by_a_force() {
         restart(&mut cluster, 0).await;
         assert_eq!(cluster.client(0).revision().await, next);
         seen = next;
+    }
+
+    cluster.set_flag(0, "force-new-cluster", "true");
+    cluster.set_flag(0, "new-revision", &(seen + 100).to_string());
+    for _ in 0..2 {
+        restart(&mut cluster, 0).await;
+        assert_eq!(cluster.client(0).revision().await, seen + 100);
     }
 }
 
@@ -167,4 +175,81 @@ async fn copies_of_different_ages_resume_at_the_revision_that_their_refusal_name
     }
     assert_eq!(cluster.client(0).put("k", "next").await, revision + 1);
     cluster.assert_equal_hashes(revision + 1).await;
+}
+
+#[tokio::test]
+async fn the_flags_of_one_lagging_member_cost_no_write_of_the_others() {
+    let mut cluster = Members::start_light(&kelson(), &[]).await;
+    cluster.kill(0);
+    cluster.leader_after(1, 0).await;
+    let newest = cluster.client(1).put("k", "acknowledged").await;
+    (1..MEMBERS).for_each(|member| cluster.kill(member));
+
+    cluster.set_flag(0, "restored", "mistake");
+    assert!(refusal(&mut cluster, 0).await.contains("The data is unchanged"));
+    let exists = |name| cluster.data(0).join("member").join(name).exists();
+    assert!(exists("incarnations") && !exists("raise") && !exists("restored"));
+
+    cluster.set_flag(0, "new-revision", "1000000");
+    cluster.spawn(0);
+    cluster[0].logs("1 of 3 voters have --restored").await;
+    (1..MEMBERS).for_each(|member| cluster.spawn(member));
+    cluster.wait_until_healthy().await;
+    for member in 0..MEMBERS {
+        assert_eq!(
+            cluster.client(member).get("k").await.unwrap().value,
+            "acknowledged"
+        );
+        assert_eq!(cluster.client(member).revision().await, newest);
+    }
+}
+
+#[tokio::test]
+async fn members_with_different_revisions_wait_until_they_have_the_same() {
+    let mut cluster = Members::start_light(&kelson(), &[]).await;
+    (0..MEMBERS).for_each(|member| cluster.kill(member));
+    for (member, revision) in [(0, "1000000"), (1, "2000000")] {
+        cluster.set_flag(member, "restored", "incident");
+        cluster.set_flag(member, "new-revision", revision);
+        cluster.spawn(member);
+    }
+    cluster[1]
+        .logs("has --new-revision=1000000, and this member has 2000000")
+        .await;
+    cluster.set_flag(1, "new-revision", "1000000");
+    restart(&mut cluster, 1).await;
+    assert_eq!(cluster.client(0).put("k", "v").await, 1_000_001);
+}
+
+#[tokio::test]
+async fn a_copy_whose_last_entries_were_never_committed_joins() {
+    let mut cluster = Members::start_light(&kelson(), &[]).await;
+    let former = cluster.leader(0).await;
+    let others = [1, 2].map(|step| (former + step) % MEMBERS);
+    cluster.client(former).put("k", "first").await;
+    others.into_iter().for_each(|member| cluster.kill(member));
+    let client = cluster.client(former);
+    for _ in 0..12 {
+        // Each put must become an entry of its own.
+        let unacknowledged = client.put_request(put("k", "never committed"));
+        let outcome = tokio::time::timeout(Duration::from_millis(20), unacknowledged).await;
+        assert!(!matches!(outcome, Ok(Ok(_))));
+    }
+    cluster.kill(former);
+    others.into_iter().for_each(|member| cluster.spawn(member));
+    cluster.wait_until_healthy().await;
+    cluster.client(others[0]).put("k", "kept").await;
+    others.into_iter().for_each(|member| cluster.kill(member));
+
+    for member in 0..MEMBERS {
+        cluster.set_flag(member, "restored", "incident");
+        cluster.set_flag(member, "new-revision", "1000000");
+    }
+    // The third member stays down, so the cluster needs the former leader.
+    [former, others[0]]
+        .into_iter()
+        .for_each(|member| cluster.spawn(member));
+    cluster.wait_until_healthy().await;
+    assert_eq!(cluster.client(former).get("k").await.unwrap().value, "kept");
+    assert_eq!(cluster.client(former).put("k", "next").await, 1_000_001);
 }

@@ -5,7 +5,6 @@ use bytes::Bytes;
 
 use super::Store;
 use crate::error::Fault;
-use crate::feature_level::FeatureLevel;
 use crate::member::MemberRecord;
 use crate::revision::LogPosition;
 use crate::tables::{Meta, WriteBatch};
@@ -56,7 +55,7 @@ impl Store {
         state.hash.replace_compacted(compacted, Some(revision));
         (state.revision, state.applied) = (revision, Some(at));
         // etcd's tools take the revision of a snapshot from its newest row.
-        state.bump_row = (state.feature_level >= FeatureLevel::Two).then_some(revision);
+        state.bump_row = Some(revision);
         // The revisions of a timeline have no gaps, so the archive begins a new one.
         state.timeline = None;
         let meta = Meta {

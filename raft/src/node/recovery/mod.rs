@@ -7,8 +7,10 @@
 //!
 //! `copy.rs` handles a directory that was restored, and `force.rs` and `survey.rs` handle
 //! `--force-new-cluster`. After either, `raise.rs` raises the revision, and `history_copy.rs` keeps the
-//! history that this discards. `replica.rs` refuses `--replica` on a directory that was forced.
+//! history that this discards. `agreement.rs` makes restored voters wait for each other first. `replica.rs`
+//! refuses `--replica` on a directory that was forced.
 
+mod agreement;
 mod copy;
 mod force;
 mod full_disk;
@@ -34,6 +36,8 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use tokio::time::Instant;
 
+use self::agreement::Intent;
+pub use self::agreement::missing_revision;
 pub use self::force::forced_mark;
 use self::force::{Survivor, force_and_raise, force_new_cluster};
 pub(super) use self::opened::Opened;
@@ -41,7 +45,7 @@ use self::progress::ProgressLog;
 pub use self::raise::request_raise;
 pub(super) use self::replay::Replay;
 use crate::codec::{decode_membership, payload_bytes};
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, RecoveryRevision};
 use crate::environment::Environment;
 use crate::error::replacement_steps;
 use crate::log::open_without_old_files;
@@ -66,60 +70,87 @@ pub(super) async fn recover(
                 bootstrap(&mut opened, &config)?;
             } else if config.force_new_cluster {
                 let survivor = Survivor::of(&opened, &config)?;
-                return Ok((opened, Some(survivor)));
+                return Ok((opened, Some(survivor), None));
             } else if config.has_replica_flag {
                 replica::refuse_only_voter(&opened, &config)?;
             }
-            Ok((opened, None))
+            let intent = raise::Request::of(&environment, &config).intent(&opened)?;
+            Ok((opened, None, intent))
         })
     };
-    let (mut opened, survivor) = opening.await?;
-    let objection = match &survivor {
-        Some(survivor) => survey::objection_to(survivor, config, &*environment.transport, listeners).await,
+    let (opened, survivor, intent) = opening.await?;
+    let transport = &*environment.transport;
+    let forced = match survivor {
+        Some(survivor) => Some((
+            survey::objection_to(&survivor, config, transport, listeners).await,
+            survivor,
+        )),
         None => None,
     };
-    let (environment, config) = owned();
-    let finishing = executor.blocking(move || {
-        let mark = forced_mark(environment.disk.clone(), &config.data_dir);
-        if let Some(survivor) = &survivor {
-            survivor.check(&mark, objection, config.id)?;
-            survivor.check_urls(config.id, &config.advertised_urls);
-        }
-        let reopen = || open(environment.clone(), &config, config.joined);
-        let request = raise::Request::of(&environment, &config);
-        if let Some(survivor) = survivor {
-            // The only voter has every write that its cluster has acknowledged, unless its data is a copy.
-            let may_lack_writes = survivor.has_other_voters(config.id) || request.is_open(&opened)?;
-            let revision = match may_lack_writes {
-                true => raise::choose_revision(&opened, &environment, &config, survivor.last)?,
-                false => None,
+    let finishing = |agreed| {
+        let (environment, config) = owned();
+        executor.blocking(move || finish(opened, &environment, &config, forced, agreed))
+    };
+    let Some(intent) = intent else {
+        return finishing(None).await;
+    };
+    let raising = async {
+        let is_agreed = intent.agree(config, transport).await.map_err(Blocked::Fault)?;
+        finishing(is_agreed.then(|| intent.clone())).await
+    };
+    tokio::select! {
+        biased;
+        opened = raising => opened,
+        never = intent.announce(config, listeners) => never,
+    }
+}
+
+/// Changes the directory as the start requires. `forced` has the peers' objection to a forced start, and its
+/// survivor. `agreed` is the raise of a restored copy. It blocks.
+fn finish(
+    mut opened: Opened,
+    environment: &Environment,
+    config: &NodeConfig,
+    forced: Option<(Option<String>, Survivor)>,
+    agreed: Option<Intent>,
+) -> Result<Opened, Fault> {
+    let mark = forced_mark(environment.disk.clone(), &config.data_dir);
+    let reopen = || open(environment.clone(), config, config.joined);
+    let request = raise::Request::of(environment, config);
+    if let Some((objection, survivor)) = forced {
+        survivor.check(&mark, objection, config.id)?;
+        survivor.check_urls(config.id, &config.advertised_urls);
+        let is_asked_for = matches!(config.recovery_revision, RecoveryRevision::Given(new) if new > opened.store.reader().revision());
+        // The only voter has every write that its cluster has acknowledged, unless its data is a copy.
+        let may_lack_writes = survivor.has_other_voters(config.id) || request.is_open(&opened)?;
+        let revision = match may_lack_writes || is_asked_for {
+            true => raise::choose_revision(&opened, environment, config, survivor.last)?,
+            false => None,
+        };
+        copy::begin_restore(&mut opened, environment, config, config.adopted.is_some())?;
+        survivor.announce(config);
+        if let Some(revision) = revision {
+            let term_before_restore = opened.term_before_restore;
+            force_and_raise(opened, environment, config, survivor, revision)?;
+            opened = Opened {
+                term_before_restore,
+                ..reopen()?
             };
-            copy::begin_restore(&mut opened, &environment, &config, config.adopted.is_some())?;
-            survivor.announce(&config);
-            if let Some(revision) = revision {
-                let term_before_restore = opened.term_before_restore;
-                force_and_raise(opened, &environment, &config, survivor, revision)?;
-                opened = Opened {
-                    term_before_restore,
-                    ..reopen()?
-                };
-            } else {
-                force_new_cluster(&mut opened, &config, survivor)?;
-            }
-            request.withdraw()?;
         } else {
-            opened = request.carry_out(opened, reopen)?;
-            copy::begin_restore(&mut opened, &environment, &config, config.adopted.is_some())?;
-            raise::enter_term(&mut opened, &environment, &config)?;
+            force_new_cluster(&mut opened, config, survivor)?;
         }
-        if config.force_new_cluster {
-            mark.replace(b"")?;
-        } else {
-            mark.remove()?;
-        }
-        Ok(opened)
-    });
-    finishing.await
+        request.withdraw()?;
+    } else {
+        opened = request.carry_out(opened, agreed, reopen)?;
+        copy::begin_restore(&mut opened, environment, config, config.adopted.is_some())?;
+        raise::enter_term(&mut opened, environment, config)?;
+    }
+    if config.force_new_cluster {
+        mark.replace(b"")?;
+    } else {
+        mark.remove()?;
+    }
+    Ok(opened)
 }
 
 /// Opens the WAL and the database, or creates them if neither exists. It blocks.

@@ -11,6 +11,7 @@
 //!
 //! No member can reach the raised state by replaying entries. A member that lacks it gets a snapshot.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::revision::{LogPosition, recovery_revision};
 use openraft::EntryPayload;
 
+use super::agreement::Intent;
 use super::{Opened, history_copy, unusable};
 use crate::amnesia::{restore, stopped};
 use crate::config::{NodeConfig, RecoveryRevision};
@@ -85,17 +87,39 @@ impl<'r> Request<'r> {
         self.file.remove()
     }
 
-    /// Raises the revision if the request is open, and returns the directory in its new state. A crash at any
+    /// Returns the raise that is due; `None` if this member keeps its revision. It changes nothing, and
+    /// blocks.
+    pub(super) fn intent(&self, opened: &Opened) -> Result<Option<Intent>, Fault> {
+        let config = self.config;
+        let (true, Some(end)) = (self.is_open(opened)?, opened.recovered.last) else {
+            return Ok(None);
+        };
+        let membership = opened.newest_membership(config)?.unwrap_or_default();
+        let urls_of = |id| membership.get_node(&id).map(|node| node.urls.to_vec());
+        let mut voters: BTreeMap<_, _> = (membership.voter_ids())
+            .map(|id| (id, urls_of(id).unwrap_or_default()))
+            .collect();
+        // A learner never leads, and gets the raised state as a snapshot.
+        if voters.remove(&config.id).is_none() {
+            return Ok(None);
+        }
+        let revision = choose_revision(opened, self.environment, config, end)?;
+        Ok(revision.map(|revision| Intent {
+            end,
+            revision,
+            other_voters: voters,
+        }))
+    }
+
+    /// Makes the `agreed` raise, if there is one, and returns the directory in its new state. A crash at any
     /// point is safe to repeat. It blocks.
     pub(super) fn carry_out(
         &self,
         mut opened: Opened,
+        agreed: Option<Intent>,
         reopen: impl FnOnce() -> Result<Opened, Fault>,
     ) -> Result<Opened, Fault> {
-        if self.is_open(&opened)?
-            && let Some(end) = opened.recovered.last
-            && let Some(revision) = self.agreed_revision(&opened, end)?
-        {
+        if let Some(Intent { end, revision, .. }) = agreed {
             self.file
                 .replace(format!("{} {}", end.term, end.index).as_bytes())?;
             prepare(&mut opened, self.environment, self.config, end)?;
@@ -107,30 +131,6 @@ impl<'r> Request<'r> {
             self.withdraw()?;
         }
         Ok(opened)
-    }
-
-    /// Returns the revision that every voter chooses; `None` if this member keeps its own.
-    fn agreed_revision(&self, opened: &Opened, end: LogPosition) -> Result<Option<u64>, Fault> {
-        let config = self.config;
-        let membership = opened.newest_membership(config)?.unwrap_or_default();
-        // A learner never leads, and gets the raised state as a snapshot.
-        if !membership.voter_ids().any(|voter| voter == config.id) {
-            return Ok(None);
-        }
-        match choose_revision(opened, self.environment, config, end)? {
-            Some(revision)
-                if config.recovery_revision == RecoveryRevision::ByClock
-                    && membership.voter_ids().count() > 1 =>
-            {
-                let what = format!(
-                    "cannot resume from a copy: the members must agree on a revision above all that clients have seen. \
-                     The data is unchanged. Add --new-revision={revision}, with this same value on every member, whatever \
-                     value the others print. If the copies lack no write, add --keep-revision on every member instead"
-                );
-                Err(unusable(&config.data_dir, what))
-            }
-            chosen => Ok(chosen),
-        }
     }
 }
 

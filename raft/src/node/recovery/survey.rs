@@ -104,7 +104,9 @@ fn objection(survivor: &Survivor, id: u64, responses: &[Response]) -> Option<Str
     }
     let members = || responses.iter().filter(|response| response.id.is_some());
     if let Some(Response { url, .. }) = members().find(|response| response.cluster.members.is_empty()) {
-        return Some(format!("{url} is starting with --force-new-cluster too"));
+        return Some(format!(
+            "{url} is starting with --force-new-cluster too, or with --restored"
+        ));
     }
     let running: BTreeSet<u64> = members().filter_map(|response| response.id).chain([id]).collect();
     let voters: BTreeSet<u64> = survivor.membership.voter_ids().collect();

@@ -2,7 +2,7 @@
 //! offline tools can read them. Every call blocks.
 //!
 //! They are named `member.<reason>[.N]` in the data directory, `wal.<reason>[.N]` in a separate WAL
-//! directory, and `member/before-restore-*.db`. A move leaves `shadow`, and `shadow.~N~` if it was repeated.
+//! directory, and `member/before-*.db`. A move leaves `shadow`, and `shadow.~N~` if it was repeated.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ pub(crate) fn list(data_dir: &Path, wal_dir: Option<&Path>) -> Vec<PathBuf> {
     };
     let begins = |prefix| move |name: &OsStr| name.to_string_lossy().starts_with(prefix);
     let mut copies = select(data_dir, &is_copy);
-    copies.extend(select(&data_dir.join("member"), &begins("before-restore-")));
+    copies.extend(select(&data_dir.join("member"), &begins("before-")));
     copies.extend(
         wal_dir
             .into_iter()
@@ -86,6 +86,7 @@ mod tests {
     fn every_kind_of_copy_is_found_in_both_directories() {
         let root = tempfile::tempdir().unwrap();
         let copies = [
+            "d/member/before-raise-7.db",
             "d/member/before-restore-1-2.db",
             "d/member.etcd.1",
             "d/member.kelson",

@@ -10,8 +10,9 @@ use std::time::Duration;
 use kelson_raft::config::{BootstrapMember, RecoveryRevision};
 use kelson_raft::membership::join::{add, offer_to_found, replace};
 use kelson_raft::network::transport::Transport;
-use kelson_raft::offline::{declare_restored, forced_mark, request_raise};
+use kelson_raft::offline::{declare_restored, forced_mark, missing_revision, request_raise};
 use kelson_storage::error::Fault;
+use kelson_storage::revision::recovery_revision;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -19,6 +20,7 @@ use tracing::{info, warn};
 use super::decision::{Data, Disk, Evidence, Facts, Mark, Outcome, Peers, decide, raises_revision};
 use super::gather::peers::{PeerProbe, request_timeout};
 use super::{ServerError, gather, plan};
+use crate::base::clock::wall_time;
 use crate::config::Config;
 use crate::config::bootstrap::Bootstrap;
 use crate::data::data_dir::{DataDir, Identity};
@@ -213,17 +215,7 @@ impl<'p> Preparation<'p> {
             Outcome::Ask => self.ask(disk).await?,
             Outcome::Adopt => self.adopt().await.map_err(failure)?,
             Outcome::FinishAdoption => adoption::finish(config).map_err(failure)?,
-            Outcome::Resume => {
-                warn!(token, "resuming from a restored data directory");
-                let peers = self.peers.as_ref().map(|(_, peers)| peers);
-                let has_new_revision = matches!(config.recovery_revision, RecoveryRevision::Given(_));
-                // First, so that no crash leaves a restored directory without the request.
-                if raises_revision(disk, peers, has_new_revision) {
-                    request_raise(Arc::new(config.disk()), &config.data_dir).map_err(failure)?;
-                }
-                declare_restored(Arc::new(config.disk()), &config.data_dir).map_err(failure)?;
-                marks.set_token(token, true).map_err(failure)?;
-            }
+            Outcome::Resume => self.resume(disk, token)?,
             Outcome::RecordToken => {
                 info!(
                     token,
@@ -273,6 +265,26 @@ impl<'p> Preparation<'p> {
             endpoints.set_wait(move || wait.clone());
         };
         adoption::adopt(self.config, self.transport, &publish).await
+    }
+
+    /// Declares the directory restored. Without the revision that a member with peers needs, it fails before
+    /// any change, so that the operator can take `--restored` back.
+    fn resume(&self, disk: &Disk, token: &str) -> Result<(), ServerError> {
+        let (config, peers) = (self.config, self.peers.as_ref().map(|(_, peers)| peers));
+        let has_new_revision = matches!(config.recovery_revision, RecoveryRevision::Given(_));
+        if raises_revision(disk, peers, has_new_revision) {
+            let is_alone =
+                config.membership.force_new_cluster || peers.is_none_or(|peers| peers.all.is_empty());
+            if config.recovery_revision == RecoveryRevision::ByClock && !is_alone {
+                let now = u64::try_from(wall_time().as_micros()).unwrap_or(0);
+                return Err(failure(missing_revision(recovery_revision(now, 0))));
+            }
+            // First, so that no crash leaves a restored directory without the request.
+            request_raise(Arc::new(config.disk()), &config.data_dir).map_err(failure)?;
+        }
+        warn!(token, "resuming from a restored data directory");
+        declare_restored(Arc::new(config.disk()), &config.data_dir).map_err(failure)?;
+        Marks::of(config).set_token(token, true).map_err(failure)
     }
 
     /// Asks all peers for their state, and stores the responses for the next decision.
