@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use kelson_launcher::client::{kv_pairs, put, single};
+use kelson_launcher::client::{bytes, kv_pairs, put, single};
 use kelson_launcher::eventually;
+use kelson_proto::v3lockpb::LockRequest;
 use tokio::time::Instant;
 
 use crate::cluster::load::{Load, Route, errors, fresh_writers};
@@ -100,4 +101,48 @@ async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
         summary.excused,
         errors(&summary.writers)
     );
+}
+
+#[tokio::test]
+async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_lock_since() {
+    let Some((_only, networks)) = netns::exclusive().await else {
+        return;
+    };
+    let cluster = Members::start_apart(&kelson(), networks).await;
+    let leader = cluster.leader(0).await;
+    let (follower, client) = ((leader + 1) % MEMBERS, cluster.client(leader));
+    let (holder, lease) = (client.grant(600).await, client.grant(600).await);
+    let request = |name, lease| LockRequest {
+        name: bytes(name),
+        lease,
+    };
+    let is_queued = async |name: &str| client.get(&format!("{name}/{lease:x}")).await.is_some();
+    let mut waiters = tokio::task::JoinSet::new();
+    for name in ["taken", "busy"] {
+        client.lock().lock(request(name, holder)).await.unwrap();
+        let (mut service, request) = (cluster.client(follower).lock(), request(name, lease));
+        waiters.spawn(async move { service.lock(request).await });
+        eventually("the waiter's key", async || is_queued(name).await).await;
+    }
+    // The follower has applied both keys, so their callers wait.
+    cluster.client(follower).revision().await;
+
+    cluster.networks().cut(follower);
+    eventually("the loss of the leader", async || {
+        cluster
+            .status(follower)
+            .await
+            .is_some_and(|status| status.leader == 0)
+    })
+    .await;
+    waiters.shutdown().await;
+    client.delete(&format!("taken/{holder:x}")).await;
+    client.lock().lock(request("taken", lease)).await.unwrap();
+    // The length of the fault, not a wait for anything.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.networks().heal(follower);
+
+    eventually("the withdrawal", async || !is_queued("busy").await).await;
+    cluster.client(follower).put("after", "both withdrawals").await;
+    assert!(is_queued("taken").await);
 }

@@ -11,7 +11,7 @@ use kelson_proto::v3electionpb::{
 };
 
 pub use super::observe::observe;
-use super::wait_queue::{self, Place};
+use super::wait_queue::{self, Place, Waiter};
 use crate::api::services::{ServiceContext, kv};
 use crate::rpc::errors::ClientError;
 
@@ -52,49 +52,16 @@ async fn campaign_for(
         leader.rev = own.create_revision;
         rewrite = own.value != request.value;
     }
-    let candidate = Candidate::new(context, leader.clone());
+    let candidate = Waiter::new(context, &place, leader.rev);
     if rewrite {
         proclaim_as(context, &leader, request.value).await?;
     }
     wait_queue::wait_for_turn(context, &place.prefix, leader.rev).await?;
-    candidate.elected();
+    candidate.has_turn();
     Ok(CampaignResponse {
         header: entered.header,
         leader: Some(leader),
     })
-}
-
-/// Somebody who waits to be elected. Dropped before [`Candidate::elected`], whatever the reason, it resigns.
-struct Candidate {
-    context: Arc<ServiceContext>,
-    leader: Option<LeaderKey>,
-}
-
-impl Candidate {
-    fn new(context: &Arc<ServiceContext>, leader: LeaderKey) -> Self {
-        Self {
-            context: context.clone(),
-            leader: Some(leader),
-        }
-    }
-
-    fn elected(mut self) {
-        self.leader = None;
-    }
-}
-
-impl Drop for Candidate {
-    fn drop(&mut self) {
-        let Some(leader) = self.leader.take() else {
-            return;
-        };
-        let context = self.context.for_cleanup();
-        self.context.tasks.spawn(async move {
-            if let Err(error) = resign_as(&context, &leader).await {
-                tracing::warn!(%error, "failed to withdraw the candidate; its key remains until its lease ends");
-            }
-        });
-    }
 }
 
 /// Sets a new value, if still the leader.

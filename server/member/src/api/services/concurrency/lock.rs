@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use super::wait_queue::{self, Place};
+use super::wait_queue::{self, Place, Waiter};
 use crate::api::services::{ServiceContext, kv};
 use crate::rpc::errors::ClientError;
 
@@ -54,54 +54,17 @@ async fn acquire(context: &Arc<ServiceContext>, request: LockRequest) -> Result<
 }
 
 async fn wait(context: &Arc<ServiceContext>, place: Place, since: i64) -> Result<LockResponse, ClientError> {
-    let waiting = Waiting::new(context, place.key.clone());
+    let waiter = Waiter::new(context, &place, since);
     wait_queue::wait_for_turn(context, &place.prefix, since).await?;
     let confirmed = kv::range(context, wait_queue::single(&place.key)).await?;
     if confirmed.kvs.is_empty() {
         return Err(ClientError::SessionExpired);
     }
-    waiting.done();
+    waiter.has_turn();
     Ok(LockResponse {
         header: confirmed.header,
         key: place.key,
     })
-}
-
-/// A key of somebody who waits. Dropped before [`Waiting::done`], whatever the reason, it deletes the key.
-struct Waiting {
-    context: Arc<ServiceContext>,
-    key: Option<Bytes>,
-}
-
-impl Waiting {
-    fn new(context: &Arc<ServiceContext>, key: Bytes) -> Self {
-        Self {
-            context: context.clone(),
-            key: Some(key),
-        }
-    }
-
-    fn done(mut self) {
-        self.key = None;
-    }
-}
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        let Some(key) = self.key.take() else {
-            return;
-        };
-        let context = self.context.for_cleanup();
-        self.context.tasks.spawn(async move {
-            let delete = pb::DeleteRangeRequest {
-                key,
-                ..Default::default()
-            };
-            if let Err(error) = kv::delete_range(&context, delete).await {
-                tracing::warn!(%error, "failed to delete the waiter's lock key; it remains until its lease ends");
-            }
-        });
-    }
 }
 
 /// Deletes the key, whoever's it is, and succeeds if there is none: as etcd does.

@@ -4,6 +4,9 @@
 //! other waiter watches for the deletion of the key just before its own. The queue uses the KV, Watch and
 //! Lease handlers, so it sees the same limits and responses as a client that runs the recipe itself.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{FutureExt, StreamExt};
 use kelson_proto::etcdserverpb as pb;
@@ -17,6 +20,9 @@ use crate::watch::WatchResponses;
 /// TTL in seconds of the lease that is granted to who brings none. Source: etcd
 /// `concurrency.defaultSessionTTL`.
 const SESSION_TTL_SECONDS: i64 = 60;
+
+/// Time for which the first deletion of [`withdraw`] may wait for a leader.
+const PROMPT: Duration = Duration::from_millis(100);
 
 /// One lease's place in one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,6 +128,76 @@ pub(super) fn delete_op(key: Bytes) -> pb::RequestOp {
             },
         )),
     }
+}
+
+/// The place of a caller that waits. Dropped before [`Waiter::has_turn`], whatever the reason, it withdraws.
+pub(super) struct Waiter {
+    context: Arc<ServiceContext>,
+    /// With the revision at which its key was created.
+    place: Option<(Place, i64)>,
+}
+
+impl Waiter {
+    pub(super) fn new(context: &Arc<ServiceContext>, place: &Place, since: i64) -> Self {
+        Self {
+            context: context.clone(),
+            place: Some((place.clone(), since)),
+        }
+    }
+
+    pub(super) fn has_turn(mut self) {
+        self.place = None;
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        let Some((place, since)) = self.place.take() else {
+            return;
+        };
+        let context = self.context.for_cleanup();
+        self.context.tasks.spawn(async move {
+            if let Err(error) = withdraw(&context, &place.prefix, &place.key, since).await {
+                tracing::warn!(%error, "failed to delete a waiter's key; it remains until its lease ends");
+            }
+        });
+    }
+}
+
+/// Deletes the `key` of a waiter that has left, which was created at revision `since`.
+///
+/// The client may already be asking again through another member, with the same key. A late deletion could
+/// then take away a lock that the client holds. So if the first deletion is not prompt, it is abandoned for
+/// one that spares the key once that is the oldest below `prefix`.
+async fn withdraw(
+    context: &ServiceContext,
+    prefix: &Bytes,
+    key: &Bytes,
+    since: i64,
+) -> Result<(), ClientError> {
+    let if_unchanged = |operation| pb::TxnRequest {
+        compare: vec![created_at(key, since)],
+        success: vec![operation],
+        failure: Vec::new(),
+    };
+    let at_once = kv::txn(context, if_unchanged(delete_op(key.clone())));
+    if let Ok(Ok(_)) = tokio::time::timeout(PROMPT, at_once).await {
+        return Ok(());
+    }
+    let is_oldest = pb::Compare {
+        range_end: end_of(prefix),
+        result: pb::compare::CompareResult::Greater.into(),
+        ..created_at(prefix, since - 1)
+    };
+    let unless_oldest = pb::request_op::Request::RequestTxn(pb::TxnRequest {
+        compare: vec![is_oldest],
+        success: Vec::new(),
+        failure: vec![delete_op(key.clone())],
+    });
+    let request = Some(unless_oldest);
+    kv::txn(context, if_unchanged(pb::RequestOp { request }))
+        .await
+        .map(drop)
 }
 
 /// Reads one key.
