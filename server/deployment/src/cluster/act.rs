@@ -20,9 +20,10 @@ use super::reboot;
 use super::remote::api::{Answer, Api};
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
-use super::world::{Goal, HostState, Intent, Role, RunState, Step, World};
+use super::world::{Goal, HostState, Intent, Role, RunState, Step, World, version_numbers};
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::{self, CLUSTER_STATE};
+use crate::setup::secrets::new_token;
 use crate::setup::trust_log::{Change, Log};
 use kelson_member::api::client::ServerHosts;
 use kelson_member::frontend::status_page::report::Report;
@@ -259,6 +260,9 @@ impl Cluster {
         goal: &Goal,
         run_state: &mut RunState,
     ) -> Result<Vec<String>, StepError> {
+        // Before the step is recorded, which replaces the survivor of an interrupted run.
+        let keeps_revision =
+            (self.keeps_revision).unwrap_or_else(|| decide::has_read_majority(world, goal, run_state));
         run_state.record_step(step);
         // Record the change before making it. After an interruption, the record makes other commands refuse
         // to start members on a mix of old and new data.
@@ -324,12 +328,7 @@ impl Cluster {
                 self.sites[machine].on_machine(Remote::set_aside)?;
             }
             Step::ReadLog(machine) => return Ok(vec![self.read_log(machine, run_state)?]),
-            Step::Force(machine) => {
-                let keeps_revision = self
-                    .keeps_revision
-                    .unwrap_or_else(|| decide::has_read_majority(world, goal, run_state));
-                return Ok(self.force(machine, keeps_revision)?);
-            }
+            Step::Force(machine) => return Ok(self.force(machine, keeps_revision)?),
             Step::Restore(machine) => return Ok(self.restore(machine)?),
             Step::Switch => {
                 self.update_record(|record| record.has_switched = true)?;
@@ -421,13 +420,10 @@ impl Cluster {
             ("ETCD_KEEP_REVISION", keep.to_owned()),
             ("ETCD_NEW_REVISION", String::new()),
         ];
-        lines.push(match keeps_revision {
-            true => "The cluster keeps its revision and its history.".to_owned(),
-            false => format!(
-                "{name} raises the revision and compacts there, so that clients list again. It keeps the history as \
-                 member/before-raise-*.db, or logs that there is no room."
-            ),
-        });
+        // Without a token, the only voter of a cluster would see no reason to raise its revision.
+        if self.keeps_revision == Some(false) {
+            overrides.push(("ETCD_RESTORED", new_token()?));
+        }
         if role == Role::Witness {
             overrides.extend([
                 ("ETCD_WITNESS", "false".to_owned()),
@@ -438,7 +434,8 @@ impl Cluster {
         let settings = overrides.iter().try_fold(own_settings, |text, (name, value)| {
             environment::with_setting(&text, name, value)
         })?;
-        self.sites[machine].on_machine(|remote, member| remote.force(member, &settings))?;
+        let release = self.sites[machine].on_machine(|remote, member| remote.force(member, &settings))?;
+        lines.push(describe_revision(&name, &release, keeps_revision));
         let now = self.now();
         self.sites[machine].note_start(now);
         Ok(lines)
@@ -466,5 +463,35 @@ impl Cluster {
             .into_iter()
             .filter(|line| line.starts_with("revision") || line.starts_with("warning"))
             .collect())
+    }
+}
+
+/// Says what becomes of the revision once the member `name`, which runs `release`, is forced.
+fn describe_revision(name: &str, release: &str, keeps_revision: bool) -> String {
+    if keeps_revision {
+        "The cluster keeps its revision and its history. If clients have seen writes that its disks lack, restart those that \
+         cache revisions, such as kube-apiserver."
+            .to_owned()
+    } else if version_numbers(release) < vec![0, 11] {
+        format!(
+            "{name} runs Kelson {release}, which uses the revisions of lost writes again. RESTART the clients that cache \
+             revisions, such as kube-apiserver."
+        )
+    } else {
+        format!(
+            "{name} raises the revision and compacts there, so that clients list again, unless it was the only voter. It keeps \
+             the history as member/before-raise-*.db, or logs that there is no room."
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_release_that_raises_the_revision_is_said_to() {
+        assert!(describe_revision("m1", "0.11.0", false).contains("raises the revision"));
+        assert!(describe_revision("m1", "0.10.0", false).contains("RESTART the clients"));
     }
 }

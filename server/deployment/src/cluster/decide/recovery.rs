@@ -189,7 +189,11 @@ pub(super) fn has_read_majority(situation: &Situation<'_>) -> bool {
             && votes(situation, reachable.index)
             && !reachable.host.was_removed
     };
-    survivors(situation).filter(counts).count() >= old_quorum(situation)
+    // A survivor that an interrupted run has forced may have acknowledged writes on its own.
+    let run_state = situation.run_state;
+    let has_unread_survivor =
+        (run_state.survivor).is_some_and(|index| !run_state.log_ends.contains_key(&index));
+    !has_unread_survivor && survivors(situation).filter(counts).count() >= old_quorum(situation)
 }
 
 /// Returns the size of a quorum of the old cluster.

@@ -9,9 +9,16 @@ use crate::cluster::world::THE_BINARY;
 /// Returns why the releases rule the run out, if they do.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     let world = situation.world;
-    // A recovery stops all members before it starts one.
+    // A recovery keeps the hosts' binaries, and could not tell whether its members are healthy.
     if situation.goal.recovery.is_some() {
-        return None;
+        let (name, version) = world
+            .running_versions
+            .iter()
+            .find(|(_, version)| is_too_old(version))?;
+        return Some(format!(
+            "{name} runs Kelson {version}, but the commands of {KELSON_VERSION} manage only {PREVIOUS_RELEASE} and later. Run \
+             the command with the binary of {version} itself"
+        ));
     }
     let installs = world
         .hosts()

@@ -26,11 +26,13 @@ use kelson_member::config::flags;
 
 /// The variables that matter only for a member's first start on its data, so that changing them needs no
 /// restart.
-const FOR_ONE_START: [&str; 4] = [
+const FOR_ONE_START: [&str; 6] = [
     "ETCD_INITIAL_CLUSTER",
     CLUSTER_STATE,
     "ETCD_INITIAL_CLUSTER_TOKEN",
     "ETCD_RESTORED",
+    "ETCD_NEW_REVISION",
+    "ETCD_KEEP_REVISION",
 ];
 
 /// The suffixes of the variables whose files take effect without a restart.

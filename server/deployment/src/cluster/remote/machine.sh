@@ -524,4 +524,5 @@ force() { # BASE64
   mv -f $CONFIG/.unforced $CONFIG/kelson.env
   trap - EXIT
   manage enable --quiet kelson
+  "$BINARY" --version
 }

@@ -142,8 +142,9 @@ fn only_the_logs_of_a_majority_of_the_voters_show_that_no_write_is_lost() {
         .computers
         .iter_mut()
         .for_each(|computer| computer.running = None);
-    let has_read_majority = |model: &Model, read: &[usize]| {
+    let has_read_majority = |model: &Model, read: &[usize], survivor| {
         let run_state = RunState {
+            survivor,
             log_ends: read
                 .iter()
                 .map(|machine| (*machine, Default::default()))
@@ -153,10 +154,11 @@ fn only_the_logs_of_a_majority_of_the_voters_show_that_no_write_is_lost() {
         let intents: Vec<_> = (0..4).map(|index| (index, Intent::Keep)).collect();
         super::has_read_majority(&model.observe(&intents, &run_state), &Goal::default(), &run_state)
     };
-    assert!(has_read_majority(&operator.model, &[0, 1]));
-    assert!(!has_read_majority(&operator.model, &[0, 3]));
+    assert!(has_read_majority(&operator.model, &[0, 1], None));
+    assert!(!has_read_majority(&operator.model, &[0, 1], Some(2)));
+    assert!(!has_read_majority(&operator.model, &[0, 3], None));
     operator.model.computers[1].disk.as_mut().unwrap().was_removed = true;
-    assert!(!has_read_majority(&operator.model, &[0, 1]));
+    assert!(!has_read_majority(&operator.model, &[0, 1], None));
 }
 
 #[test]
@@ -717,7 +719,7 @@ fn the_plan_names_a_change_of_the_release() {
 fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
     let model = running(&[Voter; 3]).model;
     // A `!` marks a member that runs and does not serve, and an empty version one that is stopped.
-    let refusal = |versions: [&str; 3], binary: &str| {
+    let refusal_of = |goal: &Goal, versions: [&str; 3], binary: &str| {
         let run_state = RunState::default();
         let mut world = model.observe(&[0, 1, 2].map(|index| (index, Intent::Keep)), &run_state);
         world.binary_version = Some(binary.to_owned());
@@ -739,12 +741,19 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
                 .running_versions
                 .insert(machine.name.clone(), version.to_owned());
         }
-        match decide(&world, &Goal::default(), &run_state) {
+        match decide(&world, goal, &run_state) {
             Next::Refuse(text) => text,
             _ => String::new(),
         }
     };
+    let refusal = |versions, binary| refusal_of(&Goal::default(), versions, binary);
     let (previous, this) = (PREVIOUS_RELEASE, KELSON_VERSION);
+    let recover = Goal {
+        recovery: Some(crate::cluster::world::Recovery::Force),
+        ..Goal::default()
+    };
+    assert!(refusal_of(&recover, ["0.9.0"; 3], this).contains("with the binary of 0.9.0"));
+    assert!(!refusal_of(&recover, [previous; 3], this).contains("runs Kelson"));
     for (versions, binary, expected) in [
         (["0.9.0"; 3], this, "m0 runs Kelson 0.9.0"),
         ([previous, previous, "0.9.0"], this, "m2 runs Kelson 0.9.0"),
