@@ -84,12 +84,7 @@ async fn by_default_a_browser_needs_the_members_own_name_and_origin() {
         assert!(body.contains(flag), "{body}");
     }
     // A page can replace the user agent, but cannot remove the others.
-    for mark in [
-        BROWSER,
-        SERVICE_ORIGIN,
-        "Accept-Language: *",
-        "Sec-Fetch-Site: same-origin",
-    ] {
+    for mark in [BROWSER, SERVICE_ORIGIN, "Sec-Fetch-Site: same-origin"] {
         for target in ["POST /v3/kv/put", "GET /status/json", "GET /debug/vars"] {
             assert_eq!(
                 status(&cluster, target, &[SERVICE, mark]).await,
@@ -97,6 +92,19 @@ async fn by_default_a_browser_needs_the_members_own_name_and_origin() {
                 "{mark}: {target}"
             );
         }
+    }
+    // Deno's `fetch` sends only a language. A browser's POST has an origin too.
+    for (target, expected) in [
+        ("GET /status/json", 421),
+        ("GET /debug/vars", 421),
+        ("POST /v3/kv/put", 200),
+        ("GET /version", 200),
+    ] {
+        assert_eq!(
+            status(&cluster, target, &[SERVICE, "Accept-Language: *"]).await,
+            expected,
+            "{target}"
+        );
     }
     assert_eq!(
         websocket_status(&cluster, &[BROWSER, SERVICE, SERVICE_ORIGIN]).await,

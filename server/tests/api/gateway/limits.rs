@@ -146,8 +146,8 @@ async fn a_compare_with_an_unknown_enum_name_runs_no_branch() {
     }
     let cluster = Cluster::fresh(1, &[]).await;
     let mut connection = Connection::open(&cluster).await;
-    for (result, status) in [("NOT_EQUALS", 400), ("not_equal", 200)] {
-        let compare = format!(r#"{{"key":"aw==","result":"{result}","version":0}}"#);
+    for (result, status) in [(r#""NOT_EQUALS""#, 400), ("7", 400), (r#""not_equal""#, 200)] {
+        let compare = format!(r#"{{"key":"aw==","result":{result},"version":0}}"#);
         let txn = format!(r#"{{"compare":[{compare}],"success":[{{"request_put":{{"key":"aw=="}}}}]}}"#);
         let (head, _) = connection.exchange("POST /v3/kv/txn", &[], &txn).await;
         assert_eq!((head.status, cluster.client(0).get("k").await), (status, None));

@@ -126,6 +126,22 @@ async fn a_watch_takes_requests_while_it_sends_events() {
 }
 
 #[tokio::test]
+async fn an_invalid_later_request_ends_the_stream_with_an_error() {
+    if !Difference::UnknownEnumName.applies() {
+        return;
+    }
+    let cluster = Cluster::single().await;
+    let (mut socket, _) = Socket::open(&cluster, "/v3/watch", &[]).await;
+    let create = |filter| json!({"create_request": {"key": base64("k"), "filters": [filter]}});
+    assert_eq!(
+        socket.exchange(create("NODELETE")).await["result"]["created"],
+        true
+    );
+    let refusal = socket.exchange(create("NO_DELETE")).await;
+    assert!(refusal["error"].to_string().contains("NO_DELETE"), "{refusal}");
+}
+
+#[tokio::test]
 async fn each_keepalive_gets_its_response() {
     let cluster = Cluster::single().await;
     let lease = cluster.client(0).grant(600).await;

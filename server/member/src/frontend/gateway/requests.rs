@@ -37,6 +37,8 @@ pub(super) struct Requests {
 enum Refusal {
     /// Its JSON is longer than the limit; this many bytes have arrived.
     TooLarge(usize),
+    /// It is valid JSON, and no valid message.
+    Invalid(ClientError),
     Other(ClientError),
 }
 
@@ -65,7 +67,7 @@ impl Requests {
         };
         let first = requests.next().await.map_err(|refusal| match refusal {
             Refusal::TooLarge(length) => too_large(length, limit),
-            Refusal::Other(error) => error,
+            Refusal::Invalid(error) | Refusal::Other(error) => error,
         })?;
         let messages = match first {
             Some(first) if rpc.streams_requests => stream::iter([Ok(first)]).chain(requests.rest()).boxed(),
@@ -84,7 +86,9 @@ impl Requests {
                 // The length alone makes the router end the call with its error for an oversized message.
                 Err(Refusal::TooLarge(length)) => Some((Ok(framed(length, &[])), None)),
                 // This cancels the call. The client could not tell that a request was dropped.
-                Err(Refusal::Other(refusal @ ClientError::TooManyRequests)) => Some((Err(refusal), None)),
+                Err(Refusal::Invalid(refusal) | Refusal::Other(refusal @ ClientError::TooManyRequests)) => {
+                    Some((Err(refusal), None))
+                }
                 Err(Refusal::Other(_)) => {
                     // Unread input would block the client's writes, and hide that it has left.
                     while let Some(Ok(_)) = requests.input.next().await {}
@@ -132,12 +136,12 @@ impl Requests {
         let (message_type, is_short) = (self.message_type, json.len() <= CONVERT_INLINE_BYTES_MAX);
         let convert = move || to_wire::convert(message_type, &json).map(|wire| framed(wire.len(), &wire));
         if is_short {
-            return Ok(Some(convert()?));
+            return Ok(Some(convert().map_err(Refusal::Invalid)?));
         }
         let converted = spawn_blocking(convert).await;
-        Ok(Some(converted.map_err(|_| {
-            ClientError::other(Code::Internal, "cannot convert the request")
-        })??))
+        let converted =
+            converted.map_err(|_| ClientError::other(Code::Internal, "cannot convert the request"))?;
+        Ok(Some(converted.map_err(Refusal::Invalid)?))
     }
 }
 

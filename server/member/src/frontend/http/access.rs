@@ -47,7 +47,7 @@ fn refuse_host<B>(settings: &HttpSettings, request: &Request<B>) -> Option<Reply
         let is_own = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || is_host("localhost")
             || settings.advertised_hosts.iter().any(|name| is_host(name));
-        if is_own || is_health_path(request.uri().path()) || !is_from_browser(request.headers()) {
+        if is_own || is_health_path(request.uri().path()) || !is_from_browser(request) {
             return None;
         }
         format!(
@@ -76,9 +76,12 @@ fn refuse_host<B>(settings: &HttpSettings, request: &Request<B>) -> Option<Reply
     Some(plain_text(StatusCode::MISDIRECTED_REQUEST, text))
 }
 
-/// Whether a browser may have sent `headers`. Some browsers let a page replace `User-Agent`, so the headers
+/// Whether a browser may have sent `request`. Some browsers let a page replace `User-Agent`, so the headers
 /// that a page cannot remove count too.
-fn is_from_browser(headers: &HeaderMap) -> bool {
+fn is_from_browser<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
+    // A browser sends its origin with every other method, and the version is no secret.
+    let may_lack_origin = request.method().is_safe() && request.uri().path() != "/version";
     let agent = headers.get(header::USER_AGENT).map(text_of).unwrap_or_default();
     // PowerShell and monitoring services also call themselves Mozilla.
     let is_imitation = agent.contains("PowerShell/") || agent.contains("(compatible;");
@@ -86,8 +89,8 @@ fn is_from_browser(headers: &HeaderMap) -> bool {
         // WebSocket libraries send an origin too. A page cannot change the headers of a WebSocket.
         || (headers.contains_key(header::ORIGIN) && !headers.contains_key(header::UPGRADE))
         || headers.contains_key(FETCH_SITE)
-        // Node's `fetch` sends a language and a mode. A browser sends no mode without a site.
-        || (headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key(FETCH_MODE))
+        // Deno's `fetch` sends a language, and Node's a mode too. A browser sends no mode without a site.
+        || (may_lack_origin && headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key(FETCH_MODE))
 }
 
 fn refuse_origin<B>(origins: &AllowList, arrival: &Arrival, request: &Request<B>) -> Option<Reply> {

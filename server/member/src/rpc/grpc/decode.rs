@@ -4,6 +4,7 @@
 //! the receive limit is buffered, whatever the length prefix claims. The limit applies to a compressed
 //! message both before and after decompression.
 
+use std::any::Any;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -48,7 +49,7 @@ pub struct Messages<B> {
 
 type Decompression = Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + Sync>>;
 
-impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
+impl<B: Body<Data = Bytes, Error: 'static> + Unpin> Messages<B> {
     /// The messages of `body`, none larger than `limit` bytes.
     pub fn new(body: B, limit: usize, tally: Option<Tally>) -> Self {
         Self {
@@ -203,7 +204,15 @@ impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
                         self.chunk = data;
                     }
                 }
-                Some(Err(_)) => return Poll::Ready(Some(Err(ClientError::ContextCanceled))),
+                Some(Err(error)) => {
+                    // The gateway's body says why it refuses a request. Any other error is that of a client
+                    // that has left.
+                    let refusal = (&error as &dyn Any).downcast_ref::<ClientError>();
+                    let refusal = refusal.filter(|refusal| refusal.code() == Code::InvalidArgument);
+                    return Poll::Ready(Some(Err(refusal
+                        .cloned()
+                        .unwrap_or(ClientError::ContextCanceled))));
+                }
                 None if self.partial.is_empty() => return Poll::Ready(None),
                 None => {
                     let text = "grpc: the request ends within a message";
@@ -326,7 +335,7 @@ pub struct Decoded<B, M> {
     message: std::marker::PhantomData<fn() -> M>,
 }
 
-impl<B: Body<Data = Bytes> + Unpin, M: Message + Default> Stream for Decoded<B, M> {
+impl<B: Body<Data = Bytes, Error: 'static> + Unpin, M: Message + Default> Stream for Decoded<B, M> {
     type Item = Result<M, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -13,6 +13,8 @@ use crate::rpc::errors::ClientError;
 /// The deepest nesting of messages, which bounds the recursion. Only transactions nest without limit, and the
 /// router refuses them from a depth of 100 with the same error.
 const DEPTH_MAX: usize = 128;
+/// The fields of a compare that are enums. With an unknown number in either, the compare would always hold.
+const COMPARE_ENUMS: [&str; 2] = ["result", "target"];
 /// The most characters of a token that an error repeats.
 const QUOTED_CHARS_MAX: usize = 256;
 
@@ -166,7 +168,12 @@ impl<'a> Converter<'a> {
                     .iter()
                     .find(|(known, _)| known.eq_ignore_ascii_case(&name))
                     .map(|&(_, number)| self.signed(field, number.into())),
-                None => scalar::integer::<i32>(text).map(|value| self.signed(field, value.into())),
+                None => scalar::integer::<i32>(text)
+                    .filter(|value| {
+                        !COMPARE_ENUMS.contains(&&*field.json_name)
+                            || values.iter().any(|(_, known)| known == value)
+                    })
+                    .map(|value| self.signed(field, value.into())),
             },
         };
         written.ok_or_else(|| {
