@@ -652,6 +652,21 @@ fn a_key_that_would_restrict_access_is_refused_in_the_wrong_section() {
             "client.client-cert-auth",
             "client-cert-auth",
         ),
+        (
+            "client-transport-security: {ca-file: f}",
+            "client-transport-security.ca-file",
+            "trusted-ca-file",
+        ),
+        (
+            "peer-transport-security: {trusted-ca-file: f}\npeer-transport-security: {auto-tls: true}",
+            "peer-transport-security.trusted-ca-file",
+            "peer-trusted-ca-file",
+        ),
+        (
+            "name: a\n---\nclient-crl-file: f",
+            "client-crl-file",
+            "client-crl-file",
+        ),
     ] {
         let (_directory, line) = file(text);
         let message = refused(&line);
@@ -668,6 +683,7 @@ fn a_misplaced_key_whose_loss_admits_nobody_is_only_logged() {
         "peer-transport-security: {peer-client-cert-auth: no}",
         "client-transport-security: {host-whitelist: a}\nhost-whitelist: a",
         "shared: &shared {trusted-ca-file: f}\nclient-transport-security: *shared",
+        "peer-transport-security: {peer-client-cert-auth: true, trusted-ca-file: f}",
         "other-program: {key-file: f, auth: true}",
     ] {
         let (_directory, line) = file(text);

@@ -175,6 +175,12 @@ impl Contents {
                 reason: "only the first document is read, as in etcd",
             });
         }
+        for later in &document.later {
+            if let Node::Map(entries) = later {
+                let found = entries.iter().flat_map(|(key, node)| misplaced::find(key, node));
+                contents.misplaced.extend(found);
+            }
+        }
         match &document.root {
             Node::Null => {}
             Node::Map(entries) => contents.add_map("", entries)?,
@@ -213,6 +219,10 @@ impl Contents {
                         _ => "...",
                     };
                     self.notes.push(overridden(&key, value, REPEATED));
+                    // A later section replaces this one whole, and so drops keys that it does not repeat.
+                    if matches!(node, Node::Map(_)) {
+                        self.misplaced.extend(misplaced::find(&key, node));
+                    }
                 }
                 _ if NESTED.iter().any(|(known, _)| is_below(known)) => match node {
                     Node::Map(entries) => self.add_map(&format!("{key}."), entries)?,

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::file::{self, Entry, Setting};
 use super::go_value::{self, GoDuration};
 use super::meaning::{Meaning, meaning};
-use super::misplaced::Misplaced;
+use super::misplaced::{self, Misplaced};
 use super::parse::{self, GrammarError};
 use crate::base::secret;
 use crate::config::Ending;
@@ -166,11 +166,12 @@ impl Values {
             }
         }
         // Nothing is lost if the flag is set as well, as when the key only holds a YAML anchor.
-        let is_lost = |key: &&Misplaced| !key.flags.iter().any(|flag| self.is_turned_on(flag));
+        let is_set = |flag: &&str| self.is_turned_on(flag) || self.is_turned_on(misplaced::substitute(flag));
+        let is_lost = |key: &&Misplaced| !key.flags.iter().any(is_set);
         match contents.misplaced.iter().find(is_lost) {
             Some(Misplaced { key, flags }) => Err(wrong(format!(
                 "{key} has no effect there, so access would not be restricted. Write it as {} at the top level of the \
-                 file, or delete it",
+                 file's first document, or delete it",
                 flags.join(" or ")
             ))),
             None => Ok(()),

@@ -7,9 +7,11 @@ use super::yaml::Node;
 
 /// The end of a key's name, and the flags for clients and for peers that the key can stand for.
 #[rustfmt::skip]
-const OF_TLS: [(&str, [&str; 2]); 6] = [
+const OF_TLS: [(&str, [&str; 2]); 7] = [
     ("client-cert-auth", ["client-cert-auth", "peer-client-cert-auth"]),
     ("trusted-ca-file", ["trusted-ca-file", "peer-trusted-ca-file"]),
+    // etcd 3.3 and older read this key.
+    ("ca-file", ["trusted-ca-file", "peer-trusted-ca-file"]),
     ("crl-file", ["client-crl-file", "peer-crl-file"]),
     ("crlfile", ["client-crl-file", "peer-crl-file"]),
     ("allowed-cn", ["client-cert-allowed-cn", "peer-cert-allowed-cn"]),
@@ -33,6 +35,16 @@ pub(super) struct Misplaced {
     pub(super) key: String,
     /// The flags that it can stand for: two if nothing tells whether it is for clients or for peers.
     pub(super) flags: Vec<&'static str>,
+}
+
+/// Returns the flag that restricts access at least as much as `flag`. A CA bundle makes certificates
+/// mandatory.
+pub(super) fn substitute(flag: &str) -> &str {
+    match flag {
+        "client-cert-auth" => "trusted-ca-file",
+        "peer-client-cert-auth" => "peer-trusted-ca-file",
+        _ => flag,
+    }
 }
 
 /// Returns such keys at or below the unknown `key`, whose value is `node`. A key that is empty or turned off

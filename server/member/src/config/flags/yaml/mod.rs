@@ -71,6 +71,8 @@ pub(super) struct Document {
     pub(super) root: Node,
     /// Whether anything but empty documents follows it.
     pub(super) is_followed: bool,
+    /// The further documents, up to the first that is invalid.
+    pub(super) later: Vec<Node>,
 }
 
 /// Reads the first document. The error names the line.
@@ -81,13 +83,19 @@ pub(super) fn read(input: &[u8]) -> Result<Document, String> {
         copied_bytes: 0,
     };
     let root = loader.next(0)?.unwrap_or(Node::Null);
+    let mut later = Vec::new();
     let is_followed = loop {
         match loader.next(0) {
             Ok(Some(Node::Null)) => {}
-            rest => break !matches!(rest, Ok(None)),
+            Ok(Some(document)) => later.push(document),
+            end => break end.is_err() || !later.is_empty(),
         }
     };
-    Ok(Document { root, is_followed })
+    Ok(Document {
+        root,
+        is_followed,
+        later,
+    })
 }
 
 /// Reads the first document as JSON in which every scalar is a string.
