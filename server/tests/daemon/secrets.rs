@@ -159,7 +159,7 @@ async fn no_field_of_the_log_can_control_a_terminal() {
 }
 
 #[tokio::test]
-async fn a_user_without_a_password_is_refused_one() {
+async fn a_password_change_that_cannot_work_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
     let mut member = Member::new(scratch.path(), "m", &["--bcrypt-cost=4"]);
     member.start(Path::new(KELSON), &[]);
@@ -180,6 +180,8 @@ async fn a_user_without_a_password_is_refused_one() {
     }
     run(&["user", "delete", "app"], &variables).await;
     run(&["user", "add", "app:old"], &variables).await;
+    let refusal = change("", "").await.unwrap_err();
+    assert!(refusal.message().contains("is empty"), "{refusal}");
     change("new", "").await.unwrap();
 }
 

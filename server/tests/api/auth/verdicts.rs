@@ -199,7 +199,8 @@ fn requests(own_id: u64, learner: u64, leader: &election::LeaderKey) -> Vec<(&'s
         "/etcdserverpb.Auth/UserGet", User, named("user");
         "/etcdserverpb.Auth/UserGet", Permission, named("new");
         "/etcdserverpb.Auth/UserList", Permission, Vec::new();
-        "/etcdserverpb.Auth/UserChangePassword", Permission, named("new");
+        "/etcdserverpb.Auth/UserChangePassword", Permission,
+            encoded!(pb::AuthUserChangePasswordRequest { name: name(), password: name(), ..Default::default() });
         "/etcdserverpb.Auth/RoleAdd", Permission, named("new");
         "/etcdserverpb.Auth/RoleGet", User, named("user");
         "/etcdserverpb.Auth/RoleGet", Permission, named("new");

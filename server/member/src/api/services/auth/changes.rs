@@ -87,9 +87,8 @@ pub async fn user_change_password(
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, ClientError> {
     context.check_request_size(request.encoded_len())?;
-    if !(request.password.is_empty() && request.hashed_password.is_empty()) {
-        require_password_user(context, &request.name).await?;
-    }
+    let is_given = !(request.password.is_empty() && request.hashed_password.is_empty());
+    check_password_change(context, &request.name, is_given).await?;
     let hash = if request.password.is_empty() {
         hashed_password(&request.hashed_password)?
     } else {
@@ -105,17 +104,28 @@ pub async fn user_change_password(
     Ok(pb::AuthUserChangePasswordResponse { header })
 }
 
-/// Refuses a password for a user that cannot have one. Apply would drop the password and succeed, as etcd
-/// does, and must keep doing so for the entries of existing logs.
-async fn require_password_user(context: &ServiceContext, name: &str) -> Result<(), ClientError> {
+/// Refuses a change after which the new password would not work. Apply would succeed, as etcd does, and must
+/// keep doing so for the entries of existing logs.
+async fn check_password_change(
+    context: &ServiceContext,
+    name: &str,
+    is_given: bool,
+) -> Result<(), ClientError> {
     // The user may just have been added or replaced through another member.
     context.read_barrier().await?;
-    if (context.reader().auth().user(name)).is_some_and(|user| user.hash.is_none()) {
-        let text = "etcdserver: the user was added with --no-password, and cannot get a password; delete the user and \
-                    add it again, or for root use `kelson reset-root-password`";
-        return Err(ClientError::other(Code::FailedPrecondition, text));
+    let logs_in = (context.reader().auth().user(name)).map(|user| user.hash.is_some());
+    match (logs_in, is_given) {
+        (Some(false), true) => Err(ClientError::other(
+            Code::FailedPrecondition,
+            "etcdserver: the user was added with --no-password, and cannot get a password; delete the user and add it \
+             again, or for root use `kelson reset-root-password`",
+        )),
+        (Some(true), false) => Err(ClientError::other(
+            Code::InvalidArgument,
+            "etcdserver: the new password is empty, so the user could not log in",
+        )),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 async fn propose(
