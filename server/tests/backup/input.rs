@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kelson_launcher::{command_in, outcome};
 use zip::write::SimpleFileOptions;
@@ -74,9 +74,11 @@ async fn every_format_is_read_from_a_file_and_from_a_pipe() {
         assert_eq!(tree(&directory), before, "{name}");
 
         let mut copy = cluster::<1>(scratch.path(), name);
-        let mut restoring = copy[0].restoring(&kelson(), "-");
+        let mut restoring = copy[0].restoring(&kelson(), "- --keep-revision");
         outcome(restoring.stdin(File::open(directory.join(name)).unwrap())).unwrap();
-        let names = |path: &Path| tree(path).into_keys().collect::<Vec<_>>();
+        // The record of the newest segment is named after the member's id.
+        let is_common = |name: &PathBuf| !name.to_string_lossy().contains("newest-");
+        let names = |path: &Path| tree(path).into_keys().filter(is_common).collect::<Vec<_>>();
         assert_eq!(
             names(&copy[0].data_dir),
             names(&scratch.path().join("plain-piped"))

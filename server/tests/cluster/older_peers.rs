@@ -1,5 +1,7 @@
 //! Two real members beside a stand-in for a third, which greets and reports as an older release does.
 
+#![allow(clippy::unwrap_used, reason = "this is a test")]
+
 use std::sync::Mutex;
 
 use futures::StreamExt;

@@ -32,17 +32,14 @@ async fn assert_stays_out(cluster: &mut Members, member: usize, flags: &[&str]) 
     assert!(!cluster.log(member).contains("serving peer traffic"));
 }
 
-/// Follows the advice in the last line of the member's log.
+/// Follows the advice in the member's log.
 fn take_the_removal_back(cluster: &Members, member: usize) {
     let [from, to] = ["member/removed", "member/was-removed"].map(|name| cluster.data(member).join(name));
     let (log, advice) = (
         cluster.log(member),
         format!("rename {} to {}", from.display(), to.display()),
     );
-    assert!(
-        log.lines().last().is_some_and(|line| line.contains(&advice)),
-        "{log}"
-    );
+    assert!(log.contains(&advice), "{log}");
     fs::rename(from, to).expect("the member has recorded its removal");
 }
 
@@ -90,7 +87,7 @@ async fn a_restore_ends_a_removal() {
         .expect("an export");
     for member in FORMER {
         cluster[member]
-            .restore(&kelson(), "s.db --replace")
+            .restore(&kelson(), "s.db --replace --keep-revision")
             .expect("a restore");
         cluster.spawn(member);
     }

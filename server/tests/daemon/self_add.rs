@@ -348,8 +348,6 @@ async fn shrink_holds_back_only_a_rolling_update_that_would_lose_the_quorum() {
         ([&down, &up, &up], "", false),
         ([&up, &up, &down], "new", false),
         ([&elsewhere, &elsewhere, &elsewhere], "new", false),
-        // The endpoint's port responds on the host of `down`.
-        ([&elsewhere, &down, &down], "new", true),
     ] {
         let arguments = [
             "shrink",

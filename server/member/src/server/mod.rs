@@ -222,7 +222,7 @@ impl Server {
                 return Ok(Startup::Ended(Ending::Exit(Ok(()))));
             }
             Err(ServerError::Fault(Fault::Removed)) => {
-                log_removal(&config);
+                log_removal(config);
                 bound.release().await;
                 return Ok(Startup::Ended(Ending::DecideAgain(Some(Mark::Removed))));
             }
@@ -250,7 +250,7 @@ impl Server {
                 ));
             }
         }
-        let marks = Marks::of(&config);
+        let marks = Marks::of(config);
         let instance = config
             .self_add
             .as_ref()

@@ -239,8 +239,10 @@ impl Source for Chronicle {
         if from < inner.compacted {
             return Err(Rejected::Compacted.into());
         }
-        let mut history = SpanHistory::default();
-        history.next = from.max(inner.revision() + 1);
+        let mut history = SpanHistory {
+            next: from.max(inner.revision() + 1),
+            ..SpanHistory::default()
+        };
         let batches = inner.batches.iter().skip_while(|batch| batch.revision < from);
         for batch in batches.take(self.batch_revisions) {
             history.next = batch.revision + 1;
