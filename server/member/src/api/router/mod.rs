@@ -69,7 +69,8 @@ impl Router {
         Self { context }
     }
 
-    fn begin(
+    /// Serves a call. An error of the request's body ends the call with that error.
+    pub(crate) fn begin(
         &self,
         request: http::Request<RequestBody>,
     ) -> BoxFuture<'static, Result<http::Response<ReplyBody>, Infallible>> {
@@ -90,13 +91,14 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        self.begin(request.map(|body| body.map_err(drop).boxed_unsync()))
+        // A connection's body fails when the client has left.
+        self.begin(request.map(|body| body.map_err(|_| ClientError::ContextCanceled).boxed_unsync()))
     }
 }
 
 /// The body of any request. It is boxed because, with a type parameter, every handler would be compiled once
 /// for each kind of body.
-type RequestBody = UnsyncBoxBody<Bytes, ()>;
+type RequestBody = UnsyncBoxBody<Bytes, ClientError>;
 
 /// One call on its way to its handler.
 struct Call<'a> {

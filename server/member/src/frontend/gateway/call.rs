@@ -3,8 +3,8 @@
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Uri};
+use http_body_util::BodyExt;
 use tokio::time::Instant;
-use tower::Service;
 
 use super::failure::Failure;
 use super::json::schema::Rpc;
@@ -35,12 +35,12 @@ impl Call {
         let body = interruption
             .guard(Requests::open(input, rpc, gateway.json_bytes_max, Some(source)))
             .await??;
-        let mut request = Request::new(body);
+        let mut request = Request::new(body.boxed_unsync());
         request.extensions_mut().insert(gateway.peer.clone());
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(&rpc.path);
         *request.headers_mut() = metadata::forwarded(headers);
-        let Ok(response) = interruption.guard(gateway.router.clone().call(request)).await?;
+        let Ok(response) = interruption.guard(gateway.router.begin(request)).await?;
         Ok(Self {
             responses: Responses::new(rpc, response),
             interruption,

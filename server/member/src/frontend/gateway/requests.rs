@@ -57,7 +57,7 @@ impl Requests {
         rpc: &'static Rpc,
         limit: usize,
         source: Option<Source>,
-    ) -> Result<impl Body<Data = Bytes> + Send + Unpin + 'static, ClientError> {
+    ) -> Result<impl Body<Data = Bytes, Error = ClientError> + Send + Unpin + 'static, ClientError> {
         let mut requests = Self {
             input,
             chunk: Bytes::new(),
@@ -85,7 +85,7 @@ impl Requests {
                 Ok(message) => Some((Ok(message?), Some(requests))),
                 // The length alone makes the router end the call with its error for an oversized message.
                 Err(Refusal::TooLarge(length)) => Some((Ok(framed(length, &[])), None)),
-                // This cancels the call. The client could not tell that a request was dropped.
+                // This ends the call. Otherwise the client could not tell that a request was dropped.
                 Err(Refusal::Invalid(refusal) | Refusal::Other(refusal @ ClientError::TooManyRequests)) => {
                     Some((Err(refusal), None))
                 }

@@ -4,7 +4,6 @@
 //! the receive limit is buffered, whatever the length prefix claims. The limit applies to a compressed
 //! message both before and after decompression.
 
-use std::any::Any;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -49,7 +48,7 @@ pub struct Messages<B> {
 
 type Decompression = Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + Sync>>;
 
-impl<B: Body<Data = Bytes, Error: 'static> + Unpin> Messages<B> {
+impl<B: Body<Data = Bytes, Error = ClientError> + Unpin> Messages<B> {
     /// The messages of `body`, none larger than `limit` bytes.
     pub fn new(body: B, limit: usize, tally: Option<Tally>) -> Self {
         Self {
@@ -204,15 +203,7 @@ impl<B: Body<Data = Bytes, Error: 'static> + Unpin> Messages<B> {
                         self.chunk = data;
                     }
                 }
-                Some(Err(error)) => {
-                    // The gateway's body says why it refuses a request. Any other error is that of a client
-                    // that has left.
-                    let refusal = (&error as &dyn Any).downcast_ref::<ClientError>();
-                    let refusal = refusal.filter(|refusal| refusal.code() == Code::InvalidArgument);
-                    return Poll::Ready(Some(Err(refusal
-                        .cloned()
-                        .unwrap_or(ClientError::ContextCanceled))));
-                }
+                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 None if self.partial.is_empty() => return Poll::Ready(None),
                 None => {
                     let text = "grpc: the request ends within a message";
@@ -335,7 +326,7 @@ pub struct Decoded<B, M> {
     message: std::marker::PhantomData<fn() -> M>,
 }
 
-impl<B: Body<Data = Bytes, Error: 'static> + Unpin, M: Message + Default> Stream for Decoded<B, M> {
+impl<B: Body<Data = Bytes, Error = ClientError> + Unpin, M: Message + Default> Stream for Decoded<B, M> {
     type Item = Result<M, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -351,7 +342,6 @@ impl<B: Body<Data = Bytes, Error: 'static> + Unpin, M: Message + Default> Stream
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::convert::Infallible;
     use std::io::Write;
     use std::sync::Arc;
 
@@ -366,12 +356,12 @@ mod tests {
 
     impl Body for Frames {
         type Data = Bytes;
-        type Error = Infallible;
+        type Error = ClientError;
 
         fn poll_frame(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
-        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        ) -> Poll<Option<Result<Frame<Bytes>, ClientError>>> {
             Poll::Ready(self.0.pop_front().map(|data| Ok(Frame::data(data))))
         }
     }
