@@ -74,6 +74,10 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug + 'static {
     }
     /// Announces a read of `bytes`, so that the device can serve several reads concurrently.
     fn read_ahead(&self, _bytes: Range<u64>) {}
+    /// Returns the bytes of files that the page cache can hold for this process; `None` if that is unknown.
+    fn cache_room_bytes(&self) -> Option<u64> {
+        None
+    }
     /// Writes all of `data` at `offset`, growing the file as needed.
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     /// As [`DiskFile::write_all_at`], for what is synced next and not read soon: hands it to the device and

@@ -223,6 +223,10 @@ impl DiskFile for RealFile {
         platform().read_ahead(&self.file, bytes);
     }
 
+    fn cache_room_bytes(&self) -> Option<u64> {
+        platform().cache_room_bytes()
+    }
+
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.changing().write_all_at(data, offset)
     }

@@ -50,6 +50,12 @@ pub(crate) trait Platform {
     /// Starts to read `bytes` into the page cache, or leaves them to the next read.
     fn read_ahead(&self, _file: &File, _bytes: Range<u64>) {}
 
+    /// Returns the bytes of files that the page cache can hold for this process, or `None` if the system does
+    /// not tell.
+    fn cache_room_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Allocates the blocks of the first `length` bytes, or fails with [`io::ErrorKind::Unsupported`].
     fn allocate(&self, _file: &File, _length: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

@@ -45,6 +45,7 @@ mod tests;
 mod write;
 
 use block::layout::BLOCK_BYTES;
+pub(crate) use block::warming::WarmingThread;
 use codec::{Decoder, Encoder};
 use engine::Engine;
 use engine::bulk_read::BulkReader;
@@ -554,6 +555,11 @@ impl Tables {
             None
         };
         self.publish(&writer, bulk, durable)
+    }
+
+    /// Starts to read the file into the page cache, if it fits. That continues while the result is held.
+    pub(crate) fn warm(&self) -> Option<WarmingThread> {
+        self.newest().engine.file.warm()
     }
 
     /// Lets the device begin on the earlier writes, so that the next durable write has less to wait for.

@@ -1,6 +1,7 @@
 //! [`Linux`]: the system calls that make Kelson fast and thrifty in production.
 
 mod extents;
+mod memory;
 mod other_handles;
 mod page_cache;
 mod reserved_blocks;
@@ -25,6 +26,10 @@ impl Platform for Linux {
 
     fn read_ahead(&self, file: &File, bytes: Range<u64>) {
         page_cache::read_ahead(file, bytes);
+    }
+
+    fn cache_room_bytes(&self) -> Option<u64> {
+        memory::cache_room_bytes()
     }
 
     fn allocate(&self, file: &File, length: u64) -> io::Result<()> {

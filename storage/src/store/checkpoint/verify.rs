@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::Checkpointer;
 use crate::error::Fault;
 use crate::revision::Revision;
-use crate::tables::{Rows, Tables};
+use crate::tables::{Rows, Tables, WarmingThread};
 
 /// Bytes of rows verified per step.
 const VERIFY_BYTES_PER_STEP: usize = 128 * 1024;
@@ -23,6 +23,8 @@ pub(super) struct Verification {
     found: u64,
     /// The number of rows according to the checkpoint. If fewer are found, rows have been lost.
     expected: u64,
+    /// A member that has not read its rows may have none of them in the page cache.
+    _warming: Option<WarmingThread>,
 }
 
 impl Verification {
@@ -69,18 +71,21 @@ impl Verification {
 impl Checkpointer {
     /// Starts a verification of all rows, which later steps carry out incrementally. It is needed after a
     /// startup from the index file, and after a snapshot that came with its index. Neither detects corrupt
-    /// rows.
+    /// rows. It also starts to read the file into the page cache, if it fits.
     ///
     /// # Errors
     /// As for [`Tables::scan`].
     pub fn check_rows(&mut self) -> Result<(), Fault> {
         let tables = Arc::clone(&self.shared.state.lock().tables);
         let (meta, counts) = tables.newest().state()?;
+        // An earlier verification must end its pass over the file before the next one begins.
+        self.unchecked = None;
         self.unchecked = Some(Verification {
             rest: Revision::default()..Revision::new(meta.revision + 1, 0),
             rows: None,
             found: 0,
             expected: counts.rows,
+            _warming: tables.warm(),
         });
         Ok(())
     }

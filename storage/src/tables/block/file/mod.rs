@@ -48,6 +48,7 @@ use super::layout::{
 };
 use super::run::BlockRun;
 use super::set::BlockSet;
+use super::warming::{Warming, WarmingThread};
 use crate::disk::DiskFile;
 use crate::error::{Fault, RESCUE};
 use crate::mutant;
@@ -96,6 +97,7 @@ pub(in crate::tables) struct BlockFile {
     length: AtomicU64,
     checksums: Checksums,
     run: BlockRun,
+    warming: Arc<Warming>,
     /// Every write marks its blocks here before it touches the file, and a hole is checked and punched with
     /// this lock held. Taken before the locks of `run` and `failure`.
     space: Mutex<Space>,
@@ -218,6 +220,7 @@ impl BlockFile {
             length: AtomicU64::new(length),
             checksums: Checksums::default(),
             run: BlockRun::default(),
+            warming: Warming::new(),
             space: Mutex::default(),
             failure: Mutex::new(None),
             header_copy: Mutex::default(),
@@ -238,6 +241,11 @@ impl BlockFile {
             return Ok(());
         }
         (self.file.sync()).map_err(|error| self.fault(self.failed("sync", error)))
+    }
+
+    /// Starts to read the file into the page cache, if it fits.
+    pub(in crate::tables) fn warm(&self) -> Option<WarmingThread> {
+        self.warming.start(self.disk_file())
     }
 
     /// Returns the file's path.

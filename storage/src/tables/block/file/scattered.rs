@@ -122,12 +122,14 @@ impl BlockFile {
             })
     }
 
-    /// Lets the device read all of `wanted` concurrently. One read after another would wait for each in turn.
+    /// Lets the device read all of `wanted` concurrently.
     fn announce(&self, wanted: &[Range<u64>]) {
-        for adjacent in wanted.chunk_by(|one, next| one.end == next.start) {
-            let (first, last) = (adjacent[0].start, adjacent[adjacent.len() - 1].end - 1);
-            self.file
-                .read_ahead(block_offset(first)..block_offset(last) + BLOCK_BYTES as u64);
-        }
+        let bytes = wanted
+            .chunk_by(|one, next| one.end == next.start)
+            .map(|adjacent| {
+                let (first, last) = (adjacent[0].start, adjacent[adjacent.len() - 1].end - 1);
+                block_offset(first)..block_offset(last) + BLOCK_BYTES as u64
+            });
+        self.warming.announce(&*self.file, bytes.collect());
     }
 }
