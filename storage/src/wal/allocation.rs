@@ -2,31 +2,60 @@
 //!
 //! A file system can take seconds to allocate a file. All members need their next file at about the same
 //! entry, so a wait on the thread that appends would stall the whole cluster.
+//!
+//! Under a light load, the thread also zero-fills the file. Otherwise each fsync of that segment would wait
+//! for a commit of the file system's journal, which triples its latency on a network volume.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use super::segment::Spare;
 use crate::disk::Disk;
 use crate::error::Fault;
 
+/// Bytes of zeros that the thread writes and syncs at a time. An append may have to wait behind them.
+const FILL_STEP_BYTES: u64 = 256 * 1024;
+
+/// The pause after each step of zeros, as a multiple of the time that the step took.
+const FILL_PAUSE_FACTOR: u32 = 3;
+
+/// The buffer from which spares are filled. Allocating one per step would leave 20 MiB resident in an
+/// allocator that releases memory lazily.
+static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
+
+/// A spare that is allocated, and may be partly zero-filled. Bytes from `filled` on have never been written.
+#[derive(Debug)]
+pub(super) struct Unfilled {
+    pub(super) spare: Spare,
+    pub(super) filled: u64,
+}
+
 /// A spare that is being allocated. Dropping it waits for the thread, so that no file changes after the log
 /// is closed.
 pub(super) struct Allocation {
     /// Taken by [`Allocation::wait`].
-    thread: Option<JoinHandle<Result<Spare, Fault>>>,
+    thread: Option<JoinHandle<Result<Unfilled, Fault>>>,
+    /// The thread writes zeros only while this end of a channel exists.
+    fills: Option<Sender<()>>,
     pub(super) bytes: u64,
 }
 
 impl Allocation {
-    /// Begins to [`allocate`] a file. Returns `None` if no thread can be started.
-    pub(super) fn start(disk: Arc<dyn Disk>, path: PathBuf, bytes: u64) -> Option<Self> {
+    /// Begins to [`allocate`] a file, and to zero-fill it if `fills` is set. Returns `None` if no thread can
+    /// be started.
+    pub(super) fn start(disk: Arc<dyn Disk>, path: PathBuf, bytes: u64, fills: bool) -> Option<Self> {
+        let (sender, receiver) = mpsc::channel();
+        let fills = fills.then_some(sender);
         let thread = std::thread::Builder::new()
             .name("kelson-allocate".to_owned())
-            .spawn(move || allocate(&*disk, path, bytes));
+            .spawn(move || fill(&*disk, allocate(&*disk, path, bytes)?, &receiver));
         Some(Self {
             thread: Some(thread.ok()?),
+            fills,
             bytes,
         })
     }
@@ -36,8 +65,14 @@ impl Allocation {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
-    /// Returns the result of [`allocate`].
-    pub(super) fn wait(mut self) -> Result<Spare, Fault> {
+    /// Makes the thread finish without further zeros.
+    pub(super) fn hurry(&mut self) {
+        self.fills = None;
+    }
+
+    /// Returns the spare, without waiting for further zeros.
+    pub(super) fn wait(mut self) -> Result<Unfilled, Fault> {
+        self.hurry();
         let thread = self.thread.take().expect("only this call takes it");
         thread
             .join()
@@ -47,9 +82,40 @@ impl Allocation {
 
 impl Drop for Allocation {
     fn drop(&mut self) {
+        self.hurry();
         // The next startup removes the file, whatever the result is.
         let _ = self.thread.take().map(JoinHandle::join);
     }
+}
+
+/// Zero-fills `spare` until the sender of `fills` is dropped. It leaves the disk to the log most of the time.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the time decides only the pauses, and a simulation has no such thread"
+)]
+fn fill(disk: &dyn Disk, spare: Spare, fills: &Receiver<()>) -> Result<Unfilled, Fault> {
+    let (mut filled, mut continues) = (0, fills.try_recv() == Err(TryRecvError::Empty));
+    while continues && filled < spare.bytes {
+        let (began, to) = (Instant::now(), spare.bytes.min(filled + FILL_STEP_BYTES));
+        if let Err(error) = write_zeros(&spare, filled, to) {
+            remove(disk, &spare.path)?;
+            return Err(Fault::io("fill", &spare.path, error));
+        }
+        filled = to;
+        continues = fills.recv_timeout(began.elapsed() * FILL_PAUSE_FACTOR) == Err(RecvTimeoutError::Timeout);
+    }
+    Ok(Unfilled { spare, filled })
+}
+
+/// Writes zeros from `from` to `to` and makes them durable.
+pub(super) fn write_zeros(spare: &Spare, from: u64, to: u64) -> io::Result<()> {
+    let mut at = from;
+    while at < to {
+        let part = ZEROS.len().min(usize::try_from(to - at).unwrap_or(usize::MAX));
+        spare.file.write_all_at(&ZEROS[..part], at)?;
+        at += part as u64;
+    }
+    spare.file.sync()
 }
 
 /// Creates a file at `path`, allocates `bytes` for it, and makes its length durable.
@@ -159,6 +225,32 @@ mod tests {
         }
         assert_eq!(wal.spare_segments(), SPARES_KEPT);
         assert_eq!(spare_files(&disk), SPARES_KEPT);
+    }
+
+    #[test]
+    fn a_log_that_is_never_idle_gets_zero_filled_spares_unless_its_writes_are_large() {
+        const SEGMENT_BYTES: u64 = 1024 * 1024;
+        for (entry_bytes, is_filled) in [(100, true), (512 * 1024, false)] {
+            let disk = Arc::<GatedDisk>::default();
+            let mut options = options(Path::new(DIRECTORY));
+            options.segment_bytes = SEGMENT_BYTES;
+            disk.create_directory(&options.directory).unwrap();
+            let (mut wal, _) = Wal::open(disk.clone(), options, true).unwrap();
+            wal.allocate_in_background();
+            let gate = disk.gate.lock();
+            append(&mut wal, 1, 0..1, entry_bytes);
+            let before = disk.disk.bytes_written();
+            assert!(wal.is_allocating());
+            drop(gate);
+            while wal.is_allocating() {
+                wal.spares.collect_allocation().unwrap();
+                std::thread::yield_now();
+            }
+            assert_eq!(
+                disk.disk.bytes_written() - before,
+                u64::from(is_filled) * SEGMENT_BYTES
+            );
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@
 //! | `sector` | Stamps that distinguish unwritten sectors from corrupt ones |
 //! | `record`, `segment` | The encoding of a record; the name and header of a file |
 //! | `active`, `spares` | The segment being written; preallocated segments |
-//! | `allocation` | The thread that allocates a spare |
+//! | `allocation` | The thread that allocates and zero-fills a spare |
 //! | `encryption` | Encrypted entries, and the segments of an earlier key |
 //! | `growth` | The size of new segments |
 //! | `limit` | Returning space to a disk that is short of it |
@@ -394,7 +394,10 @@ impl Wal {
 
     fn write_pending(&mut self, sync: bool, done: &mut dyn FnMut(FlushStep)) -> Result<(), Fault> {
         let operations = std::mem::take(&mut self.pending);
-        self.pending_bytes = 0;
+        let bytes = std::mem::take(&mut self.pending_bytes);
+        if sync {
+            self.spares.note_write(bytes);
+        }
         let mut locations = Vec::with_capacity(operations.len());
         for operation in &operations {
             let bytes = operation.record_bytes();

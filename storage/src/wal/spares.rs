@@ -2,18 +2,18 @@
 //! file's blocks and length do not change, and the reserve keeps a full disk from stopping the log
 //! immediately.
 //!
-//! Zeros are written only while the log is idle. Under load a spare is only allocated: fsyncs are a little
-//! slower in that segment's first generation, but zero-filling would take as much disk bandwidth as the
-//! entries do.
+//! Zeros are written while the log is idle, or by another thread while its writes are small. Under more load
+//! a spare is only allocated: fsyncs are slower in that segment's first generation, but zero-filling would
+//! take as much disk bandwidth as the entries do.
 //!
-//! Leaving the zeros out under load raises the throughput of 16 KiB puts by 17%, although an fsync of 48 KiB
+//! Leaving the zeros out under such a load raises the throughput of 16 KiB puts by 17%, although an fsync of 48 KiB
 //! takes 25% longer in such a file.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::WalOptions;
-use super::allocation::{self, Allocation};
+use super::allocation::{self, Allocation, Unfilled, write_zeros};
 use super::growth::Growth;
 use super::sector::{Generation, SECTOR_BYTES};
 use super::segment::{self, LastUse, Name, Spare};
@@ -30,13 +30,10 @@ const FILL_STEP_BYTES: u64 = 1024 * 1024;
 /// Freeing a whole segment at once delays the WAL's fsyncs. Together with writing whole pages, these steps
 /// lower the slowest fsync from 74 ms to 27 ms.
 const SHRINK_STEP_BYTES: u64 = 1024 * 1024;
-
-/// A spare that is allocated but not fully zero-filled. Bytes from `filled` on have never been written.
-#[derive(Debug)]
-struct Unfilled {
-    spare: Spare,
-    filled: u64,
-}
+/// Mean bytes per fsync above which spares are not zero-filled under load.
+const SMALL_WRITE_BYTES_MAX: usize = 16 * 1024;
+/// The number of recent fsyncs that determine that mean, roughly.
+const AVERAGED_WRITES: usize = 16;
 
 /// The spares of one log.
 pub(super) struct Spares {
@@ -53,6 +50,8 @@ pub(super) struct Spares {
     /// Whether new spares are allocated on another thread.
     pub(super) allocates_in_background: bool,
     allocation: Option<Allocation>,
+    /// The moving average of the bytes per fsync.
+    write_bytes: usize,
     /// Whether an allocation on another thread has ended since [`Spares::has_just_failed`] was called.
     has_new_result: bool,
     /// Files to delete. They are truncated in steps, because a discard of 64 MiB blocks the device, and every
@@ -85,6 +84,7 @@ impl Spares {
             unfilled: Vec::new(),
             allocates_in_background: false,
             allocation: None,
+            write_bytes: 0,
             has_new_result: false,
             unneeded: Vec::new(),
             next_name: 1,
@@ -155,6 +155,21 @@ impl Spares {
     /// Sets the size of new files for a log of `log_bytes`.
     pub(super) fn set_log_bytes(&mut self, log_bytes: u64) {
         self.segment_bytes = self.growth.within(self.limit_bytes).next(log_bytes);
+    }
+
+    /// Records that the log writes and syncs `bytes` at once.
+    pub(super) fn note_write(&mut self, bytes: usize) {
+        self.write_bytes = self.write_bytes - self.write_bytes / AVERAGED_WRITES + bytes / AVERAGED_WRITES;
+        if self.write_bytes > SMALL_WRITE_BYTES_MAX {
+            self.hurry_allocation();
+        }
+    }
+
+    /// Makes another thread finish its spare without further zeros.
+    fn hurry_allocation(&mut self) {
+        if let Some(allocation) = &mut self.allocation {
+            allocation.hurry();
+        }
     }
 
     /// Whether a file of `bytes` is larger than the limit allows a segment to be.
@@ -328,6 +343,8 @@ impl Spares {
 
     /// Zero-fills one step of a spare. The last step makes the spare ready.
     pub(super) fn fill_step(&mut self) -> Result<(), Fault> {
+        // An idle log writes the zeros itself, without pauses.
+        self.hurry_allocation();
         self.fill_next(FILL_STEP_BYTES)
     }
 
@@ -388,12 +405,11 @@ impl Spares {
         std::mem::take(&mut self.has_new_result) && self.out_of_space
     }
 
-    fn add_unless_full(&mut self, allocated: Result<Spare, Fault>) -> Result<(), Fault> {
-        let spare = self.unless_full(allocated)?;
+    fn add_unless_full(&mut self, allocated: Result<Unfilled, Fault>) -> Result<(), Fault> {
+        let unfilled = self.unless_full(allocated)?;
         // A cleanup may have deleted the file during a slow allocation.
-        if let Some(spare) = spare.filter(|spare| !spare.file.is_missing_from(&spare.path)) {
-            self.unfilled.push(Unfilled { spare, filled: 0 });
-        }
+        let exists = |Unfilled { spare, .. }: &Unfilled| !spare.file.is_missing_from(&spare.path);
+        self.unfilled.extend(unfilled.filter(exists));
         Ok(())
     }
 
@@ -410,13 +426,14 @@ impl Spares {
         }
         let (path, bytes) = (self.unfinished_path(), self.segment_bytes);
         if self.allocates_in_background {
-            self.allocation = Allocation::start(Arc::clone(&self.disk), path.clone(), bytes);
+            let fills = self.write_bytes <= SMALL_WRITE_BYTES_MAX;
+            self.allocation = Allocation::start(Arc::clone(&self.disk), path.clone(), bytes, fills);
         }
         if self.is_allocating() {
             return Ok(());
         }
         let allocated = allocation::allocate(&*self.disk, path, bytes);
-        self.add_unless_full(allocated)
+        self.add_unless_full(allocated.map(|spare| Unfilled { spare, filled: 0 }))
     }
 
     /// Maps a disk-full error to `None`: it is not a fault while the log itself can continue.
@@ -428,21 +445,6 @@ impl Spares {
         }
         result.map(Some)
     }
-}
-
-/// The buffer from which spares are filled. Allocating one per step would leave 20 MiB resident in an
-/// allocator that releases memory lazily.
-static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
-
-/// Writes zeros from `from` to `to` and makes them durable.
-fn write_zeros(spare: &Spare, from: u64, to: u64) -> std::io::Result<()> {
-    let mut at = from;
-    while at < to {
-        let part = ZEROS.len().min(usize::try_from(to - at).unwrap_or(usize::MAX));
-        spare.file.write_all_at(&ZEROS[..part], at)?;
-        at += part as u64;
-    }
-    spare.file.sync()
 }
 
 fn is_full(error: &std::io::Error) -> bool {
