@@ -13,10 +13,11 @@ mod writer;
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_storage::error::Fault;
@@ -36,13 +37,17 @@ use self::writer::Writer;
 use crate::codec::{decode_vote, encode_vote, entry_of, payload_bytes};
 use crate::health::DiskMonitor;
 use crate::metrics::Metrics;
-use crate::runtime::executor::{Executor, Running, Signal, WAL_THREAD};
+use crate::runtime::executor::{Blocked, Executor, Running, Signal, WAL_THREAD};
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id, position};
 use crate::vote_state::VoteState;
 
 /// Size limit of one read for replication, in bytes. Source: etcd's raft `MaxSizePerMsg`, 1 MiB.
 const READ_BYTES_MAX: usize = 1024 * 1024;
+
+/// Time after the startup at which the unread segments are verified. Until then, the clients' first lists
+/// need the disk.
+const VERIFY_UNREAD_AFTER: Duration = Duration::from_secs(60);
 
 /// Payload size up to which the leader sends an append to its followers before it wakes its own log thread,
 /// in bytes. Such an append holds few commands, so the other tasks have little to do and the delay is short.
@@ -309,6 +314,26 @@ impl LogStorage {
         }
     }
 
+    /// Verifies the segments that the startup has left unread, and stops the member if one is corrupt.
+    pub(crate) async fn verify_unread(self, fault: FaultSignal) {
+        if self.shared.reader.has_unread() {
+            tokio::time::sleep(VERIFY_UNREAD_AFTER).await;
+        }
+        while self.shared.reader.has_unread() {
+            let reader = self.shared.reader.clone();
+            match self
+                .shared
+                .executor
+                .blocking(move || reader.verify_unread())
+                .await
+            {
+                Ok(()) => {}
+                Err(Blocked::Fault(error)) => return fault.raise(error),
+                Err(Blocked::Interrupted(_)) => return,
+            }
+        }
+    }
+
     /// Makes the number of this incarnation durable.
     pub(crate) async fn save_incarnation(&self, incarnation: u64) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
@@ -427,6 +452,15 @@ impl RaftLogReader<TypeConfig> for LogStorage {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         self.read_off_runtime(start, end, READ_BYTES_MAX).await
+    }
+
+    /// Returns the last entry of each term. openraft calls it only at startup, when all entries are in the
+    /// WAL. Its own search reads entries, and would thereby load the unread segments.
+    async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> Result<Vec<LogId>, io::Error> {
+        let (first, last) = (position(range.start()), position(range.end()));
+        let mut ends = self.shared.reader.ends_of_terms();
+        ends.retain(|end| (first.term..last.term).contains(&end.term));
+        Ok(ends.into_iter().chain([last]).map(log_id).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

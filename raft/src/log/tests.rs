@@ -71,6 +71,28 @@ async fn entries_cut_off_are_gone_before_the_file_knows() {
 }
 
 #[tokio::test]
+async fn the_key_log_ids_are_the_last_entries_of_the_terms() {
+    let scratch = tempfile::tempdir().unwrap();
+    let entries = [
+        at(1, 0),
+        at(1, 1),
+        at(2, 2),
+        at(5, 3),
+        at(5, 4),
+        at(6, 5),
+        at(6, 6),
+    ];
+    let mut log = idle_log(scratch.path(), entries.into_iter()).await;
+    for (range, ends) in [
+        (at(1, 0)..=at(6, 6), vec![at(1, 1), at(2, 2), at(5, 4), at(6, 6)]),
+        (at(5, 4)..=at(6, 5), vec![at(5, 4), at(6, 5)]),
+        (at(6, 5)..=at(6, 6), vec![at(6, 6)]),
+    ] {
+        assert_eq!(log.get_key_log_ids(range).await.unwrap(), ends);
+    }
+}
+
+#[tokio::test]
 async fn nothing_counts_as_stored_before_the_thread_has_synced_it() {
     let scratch = tempfile::tempdir().unwrap();
     // The thread is not there: whatever is said of new entries and votes is a lie.

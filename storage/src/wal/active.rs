@@ -135,6 +135,7 @@ impl Active {
                 segment: self.segment.number,
                 offset,
                 payload_bytes: u32::try_from(head.len() + tail.len()).expect("bounded by append"),
+                is_estimate: false,
             }),
             _ => None,
         }

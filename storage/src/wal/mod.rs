@@ -21,6 +21,7 @@
 //! | `limit` | Returning space to a disk that is short of it |
 //! | `reader` | Entry lookup and reads |
 //! | `open`, `recovery` | Startup |
+//! | `unread` | Old segments that are read only after the startup |
 //! | `deleted` | Old segments that something else has deleted |
 //! | `newest` | The record that reveals the loss of the newest segment |
 //! | `salvage`, `resync` | What a corrupt log still holds, for offline tools |
@@ -45,6 +46,7 @@ mod segment;
 mod spares;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::collections::VecDeque;
 use std::io;
@@ -166,6 +168,7 @@ impl Wal {
     pub fn reader(&self) -> WalReader {
         WalReader {
             table: Arc::clone(&self.table),
+            replaying: Arc::default(),
         }
     }
 
@@ -569,7 +572,7 @@ impl Wal {
         let Some(front) = self.closed.pop_front() else {
             return Ok(None);
         };
-        self.table.lock().segments.remove(&front.segment.number);
+        self.table.lock().remove_segment(front.segment.number);
         let from = &front.segment.path;
         match self.disk.rename(from, &path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -11,13 +11,18 @@ use super::active::Active;
 use super::growth::Growth;
 use super::reader::Table;
 use super::record::State;
+use super::recovery::Scope;
 use super::segment::{Header, Name};
 use super::spares::Spares;
 use super::{Recovered, Wal, WalOptions, deleted, newest, recovery};
 use crate::disk::{Disk, DiskFile};
-use crate::error::{Fault, RESCUE};
+use crate::error::Fault;
 use crate::mutant;
 use crate::revision::LogPosition;
+
+/// Size from which a closed segment can stay unread. A log with smaller ones is read in a fraction of a
+/// second.
+const UNREAD_FROM_BYTES: u64 = 16 * 1024 * 1024;
 
 impl Wal {
     /// Opens the log in `options.directory`, or creates one there if there is none and `create` is set.
@@ -29,18 +34,22 @@ impl Wal {
     /// corrupt; [`Fault::Io`] when the disk fails.
     pub fn open(disk: Arc<dyn Disk>, options: WalOptions, create: bool) -> Result<(Self, Recovered), Fault> {
         let growth = Growth::fixed(options.segment_bytes);
-        Self::open_with(disk, options, growth, create, None)
+        Self::open_with(disk, options, growth, create, Scope::All)
     }
 
     /// Opens the log like [`Wal::open`]. New segments have an eighth of `options.segment_bytes` while the log
     /// is short, and reach that size once it fills four of them.
+    ///
+    /// Large old segments may stay unread until
+    /// [`WalReader::verify_unread`](super::WalReader::verify_unread), or until one of their entries is read.
     pub fn open_growing(
         disk: Arc<dyn Disk>,
         options: WalOptions,
         create: bool,
     ) -> Result<(Self, Recovered), Fault> {
         let growth = Growth::up_to(options.segment_bytes);
-        Self::open_with(disk, options, growth, create, None)
+        let unread_from_bytes = UNREAD_FROM_BYTES;
+        Self::open_with(disk, options, growth, create, Scope::Needed { unread_from_bytes })
     }
 
     /// Opens an existing log like [`Wal::open_growing`], although old segments may be missing. `checkpoint`
@@ -56,15 +65,15 @@ impl Wal {
         checkpoint: LogPosition,
     ) -> Result<(Self, Recovered), Fault> {
         let growth = Growth::up_to(options.segment_bytes);
-        Self::open_with(disk, options, growth, false, Some(checkpoint))
+        Self::open_with(disk, options, growth, false, Scope::Behind(checkpoint))
     }
 
-    fn open_with(
+    pub(super) fn open_with(
         disk: Arc<dyn Disk>,
         mut options: WalOptions,
         growth: Growth,
         create: bool,
-        checkpoint: Option<LogPosition>,
+        scope: Scope,
     ) -> Result<(Self, Recovered), Fault> {
         options.segment_bytes = growth.max_bytes;
         let directory = options.directory.clone();
@@ -90,12 +99,11 @@ impl Wal {
         if numbers.is_empty() {
             return Self::create(disk, options, growth, lock, &names);
         }
-        if checkpoint.is_none() {
-            return Self::recover(disk, options, growth, lock, &names, &numbers, None);
+        if !matches!(scope, Scope::Behind(_)) {
+            return Self::recover(disk, options, growth, lock, &names, &numbers, scope);
         }
         let (before_gap, numbers) = deleted::split_at_last_gap(&numbers);
-        let (mut wal, mut recovered) =
-            Self::recover(disk, options, growth, lock, &names, numbers, checkpoint)?;
+        let (mut wal, mut recovered) = Self::recover(disk, options, growth, lock, &names, numbers, scope)?;
         wal.purge_deleted(&mut recovered, before_gap)?;
         Ok((wal, recovered))
     }
@@ -174,16 +182,11 @@ impl Wal {
         lock: Arc<dyn DiskFile>,
         names: &[String],
         numbers: &[u64],
-        checkpoint: Option<LogPosition>,
+        scope: Scope,
     ) -> Result<(Self, Recovered), Fault> {
         let replay = newest::check(&options.directory, names, options.member_id)
-            .and_then(|()| recovery::replay(&*disk, &options, numbers, checkpoint));
-        let replay = replay.map_err(|mut fault| {
-            if let Fault::Damaged { what, .. } = &mut fault {
-                *what = format!("{what}; {RESCUE}");
-            }
-            fault
-        })?;
+            .and_then(|()| recovery::replay(&*disk, &options, numbers, scope));
+        let replay = replay.map_err(recovery::with_remedy)?;
         let spares = Spares::open(Arc::clone(&disk), &options, growth, names, replay.generation)?;
         newest::record(&*disk, &options, replay.last.segment.number)?;
         let last = replay.table.last();

@@ -10,6 +10,7 @@ use super::WalEntry;
 use super::record::{Content, ENTRY_HEAD_BYTES, Found, HEADER_BYTES};
 use super::sector::{Sectors, next_sector, sector_of};
 use super::segment::Segment;
+use super::unread::Unread;
 use crate::error::Fault;
 use crate::revision::LogPosition;
 
@@ -26,6 +27,8 @@ pub(super) struct Location {
     pub(super) offset: u64,
     /// Bytes of the record's payload.
     pub(super) payload_bytes: u32,
+    /// Whether the segment is unread, so that `offset` and `payload_bytes` are only good for sums.
+    pub(super) is_estimate: bool,
 }
 
 impl Location {
@@ -41,6 +44,8 @@ pub(super) struct Table {
     before: Option<LogPosition>,
     entries: VecDeque<Location>,
     pub(super) segments: BTreeMap<u64, Arc<Segment>>,
+    /// Those of `segments` that nothing has read yet.
+    pub(super) unread: BTreeMap<u64, Unread>,
     /// The number of the newest segment with another key than the active one, until its file is deleted.
     pub(super) newest_stale: Option<u64>,
 }
@@ -130,6 +135,27 @@ impl Table {
         self.entries.push_back(location);
     }
 
+    /// Replaces the estimates in the unread segment `number` with the locations in `replayed`, which are
+    /// those of that segment. Returns whether it has all of those entries.
+    pub(super) fn correct(&mut self, number: u64, replayed: &Self) -> bool {
+        let from = self.entries.partition_point(|entry| entry.segment < number);
+        let to = self.entries.partition_point(|entry| entry.segment <= number);
+        for (index, estimate) in (self.first() + from as u64..).zip(self.entries.range_mut(from..to)) {
+            match replayed.entry(index) {
+                Some(location) if location.term == estimate.term => *estimate = *location,
+                _ => return false,
+            }
+        }
+        self.unread.remove(&number);
+        true
+    }
+
+    /// Forgets the segment `number`, which must have no entries.
+    pub(super) fn remove_segment(&mut self, number: u64) {
+        self.segments.remove(&number);
+        self.unread.remove(&number);
+    }
+
     /// Drops all entries after `kept`. If `kept` precedes the first entry, the table restarts empty after it.
     pub(super) fn truncate_after(&mut self, kept: Option<LogPosition>) {
         let next = next_index(kept);
@@ -163,6 +189,8 @@ pub(super) fn next_index(position: Option<LogPosition>) -> u64 {
 #[derive(Clone, Debug)]
 pub struct WalReader {
     pub(super) table: Arc<Mutex<Table>>,
+    /// Held while an unread segment is read.
+    pub(super) replaying: Arc<Mutex<()>>,
 }
 
 /// Entries that one read fetches: they are in the same segment and at most [`GAP_BYTES_MAX`] apart.
@@ -191,7 +219,12 @@ impl WalReader {
     ///
     /// [`Fault::Damaged`] when a record is corrupt, [`Fault::Io`] when it cannot be read.
     pub fn read(&self, from: u64, to_exclusive: u64, max_bytes: usize) -> Result<Vec<WalEntry>, Fault> {
-        let runs = self.runs(from, to_exclusive, max_bytes);
+        let runs = loop {
+            match self.runs(from, to_exclusive, max_bytes) {
+                Ok(runs) => break runs,
+                Err(unread_segment) => self.locate_entries(unread_segment)?,
+            }
+        };
         let mut entries = Vec::with_capacity(runs.iter().map(|run| run.entries.len()).sum());
         for run in runs {
             run.read_into(&mut entries)?;
@@ -217,7 +250,23 @@ impl WalReader {
         self.table.lock().position_of(index)
     }
 
-    fn runs(&self, from: u64, to_exclusive: u64, max_bytes: usize) -> Vec<Run> {
+    /// Returns the position of the last flushed entry of each term, in order.
+    pub fn ends_of_terms(&self) -> Vec<LogPosition> {
+        let table = self.table.lock();
+        let (mut ends, mut count) = (Vec::new(), 0);
+        while let Some(&Location { term, .. }) = table.entries.get(count) {
+            count = table
+                .entries
+                .partition_point(|entry| entry.term <= term)
+                .max(count + 1);
+            let index = table.first() + count as u64 - 1;
+            ends.push(LogPosition { term, index });
+        }
+        ends
+    }
+
+    /// Plans the reads of [`WalReader::read`], or returns the number of a segment that must be read first.
+    fn runs(&self, from: u64, to_exclusive: u64, max_bytes: usize) -> Result<Vec<Run>, u64> {
         let table = self.table.lock();
         let mut runs: Vec<Run> = Vec::new();
         let mut bytes = 0;
@@ -225,6 +274,9 @@ impl WalReader {
             let Some(&location) = table.entry(index) else {
                 break;
             };
+            if location.is_estimate {
+                return Err(location.segment);
+            }
             bytes += (location.payload_bytes as usize).saturating_sub(ENTRY_HEAD_BYTES);
             if bytes > max_bytes && index > from {
                 break;
@@ -239,7 +291,7 @@ impl WalReader {
                 entries: vec![(index, location)],
             });
         }
-        runs
+        Ok(runs)
     }
 }
 

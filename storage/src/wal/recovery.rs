@@ -17,9 +17,10 @@ use super::record::{self, Content, Found, Operation, State};
 use super::resync::Entrance;
 use super::sector::{Age, SECTOR_BYTES, Sectors, file_offset, next_sector, sector_of, sector_start};
 use super::segment::{self, Header, Name, Segment};
+use super::unread::Unread;
 use super::{Closed, WalOptions};
 use crate::disk::Disk;
-use crate::error::Fault;
+use crate::error::{Fault, RESCUE};
 use crate::mutant;
 use crate::revision::LogPosition;
 
@@ -36,6 +37,25 @@ pub(super) struct Replay {
     pub(super) generation: u32,
 }
 
+/// What a recovery reads.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scope {
+    /// All segments.
+    All,
+    /// All but the closed segments of at least this size that can stay [unread](super::unread).
+    Needed { unread_from_bytes: u64 },
+    /// The segments after the last gap, which must continue this checkpoint of the database.
+    Behind(LogPosition),
+}
+
+/// Adds the advice for a corrupt log to `fault`.
+pub(super) fn with_remedy(mut fault: Fault) -> Fault {
+    if let Fault::Damaged { what, .. } = &mut fault {
+        *what = format!("{what}; {RESCUE}");
+    }
+    fault
+}
+
 /// The numbers of the segments among `names`, ascending.
 pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
     let mut numbers: Vec<u64> = names
@@ -49,13 +69,12 @@ pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
     numbers
 }
 
-/// Reads and validates all segments. `numbers` must not be empty. With a `checkpoint` of the database, the
-/// entries up to it may be missing.
+/// Reads and validates the segments in `scope`. `numbers` must not be empty.
 pub(super) fn replay(
     disk: &dyn Disk,
     options: &WalOptions,
     numbers: &[u64],
-    checkpoint: Option<LogPosition>,
+    scope: Scope,
 ) -> Result<Replay, Fault> {
     let segments = open_all(disk, options, numbers)?;
     let mut replayer = Replayer::after(segments[0].1.base);
@@ -63,12 +82,16 @@ pub(super) fn replay(
     let mut loaded = Sectors::default();
     for pair in segments.windows(2) {
         let ((segment, header), (_, next)) = (&pair[0], &pair[1]);
-        load(&mut loaded, segment, header)?;
-        replayer.read_closed(segment, &loaded, next)?;
-        crate::cover!("wal_closed_segment_read");
+        let may_skip =
+            matches!(scope, Scope::Needed { unread_from_bytes } if segment.bytes >= unread_from_bytes);
+        if !(may_skip && replayer.skip(*header, *next)) {
+            load(&mut loaded, segment, header)?;
+            replayer.read_closed(segment, &loaded, next)?;
+            crate::cover!("wal_closed_segment_read");
+        }
         closed.push_back(Closed {
             segment: Arc::clone(segment),
-            bytes: loaded.end() * SECTOR_BYTES as u64,
+            bytes: header.sectors * SECTOR_BYTES as u64,
             last: next.base,
         });
     }
@@ -82,7 +105,7 @@ pub(super) fn replay(
             .segments
             .insert(segment.number, Arc::clone(segment));
     }
-    replayer.check_complete(&segments[0].0, checkpoint)?;
+    replayer.check_complete(&segments[0].0, scope)?;
     Ok(Replay {
         last: Resume {
             segment: Arc::clone(segment),
@@ -129,7 +152,7 @@ fn open_all(
     Ok(segments)
 }
 
-fn load(sectors: &mut Sectors, segment: &Segment, header: &Header) -> Result<(), Fault> {
+pub(super) fn load(sectors: &mut Sectors, segment: &Segment, header: &Header) -> Result<(), Fault> {
     sectors
         .reload(&*segment.file, 0, header.sectors)
         .map_err(|error| Fault::io("read", &segment.path, error))
@@ -174,7 +197,7 @@ pub(super) struct Replayer {
     crc: u32,
     /// Whether the current segment's state record has been read.
     state_seen: bool,
-    /// Whether no state record has been read yet, so that the next one is taken as it is.
+    /// Whether the previous segment has not been read, so that the next state record is taken as it is.
     oldest: bool,
     /// Where the replay of the next segment starts, if not at its first record.
     entrance: Option<Entrance>,
@@ -208,6 +231,19 @@ impl Replayer {
             None => (false, sector_start(1), segment.identity.header_crc),
         };
         self.end
+    }
+
+    /// Takes the entries of a closed segment from its `header` and the `next` one, if they tell enough.
+    /// Returns whether they do.
+    fn skip(&mut self, header: Header, next: Header) -> bool {
+        let unread = Unread { header, next };
+        let Some(estimates) = unread.estimates() else {
+            return false;
+        };
+        estimates.for_each(|location| self.table.push(location));
+        self.table.unread.insert(header.number, unread);
+        self.oldest = true;
+        true
     }
 
     /// Reads a segment that is followed by one whose header is `next`.
@@ -322,6 +358,10 @@ impl Replayer {
             Content::Group { .. } => {}
             Content::State(state) => {
                 if std::mem::take(&mut self.oldest) {
+                    // The record of the purge may be in an unread segment.
+                    if let Some(upto) = state.purged {
+                        self.table.purge(upto);
+                    }
                     self.state = state;
                 } else if self.state != state {
                     return corrupt("the segment's initial state does not match the previous segment");
@@ -340,6 +380,7 @@ impl Replayer {
                     segment: segment.number,
                     offset,
                     payload_bytes: u32::try_from(payload_bytes).expect("read from a u32"),
+                    is_estimate: false,
                 });
             }
             Content::Operation(operation) => {
@@ -354,14 +395,14 @@ impl Replayer {
         Ok(())
     }
 
-    /// Checks that everything before the first entry was purged, or that the log continues `checkpoint` if
-    /// there is one. Otherwise the oldest segments are missing.
-    fn check_complete(&self, oldest: &Segment, checkpoint: Option<LogPosition>) -> Result<(), Fault> {
+    /// Checks that everything before the first entry was purged, or that the log continues the checkpoint
+    /// of `scope`. Otherwise the oldest segments are missing.
+    fn check_complete(&self, oldest: &Segment, scope: Scope) -> Result<(), Fault> {
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
-        let is_complete = match checkpoint {
+        let is_complete = match scope {
             // The term counts too, so that a stray file of another history does not pass for the log.
-            Some(at) => self.table.position_of(at.index).or(self.table.before()) == Some(at),
-            None => index(self.table.before()) == index(self.state.purged),
+            Scope::Behind(at) => self.table.position_of(at.index).or(self.table.before()) == Some(at),
+            Scope::All | Scope::Needed { .. } => index(self.table.before()) == index(self.state.purged),
         };
         if is_complete {
             return Ok(());

@@ -80,6 +80,7 @@ impl Salvaged {
         Ok(Self {
             reader: WalReader {
                 table: Arc::new(Mutex::new(table)),
+                replaying: Arc::default(),
             },
             owner,
             loss,

@@ -6,8 +6,8 @@
 //! a spare is only allocated: fsyncs are slower in that segment's first generation, but zero-filling would
 //! take as much disk bandwidth as the entries do.
 //!
-//! Leaving the zeros out under such a load raises the throughput of 16 KiB puts by 17%, although an fsync of 48 KiB
-//! takes 25% longer in such a file.
+//! Leaving the zeros out under such a load raises the throughput of 16 KiB puts by 17%, although an fsync of
+//! 48 KiB takes 25% longer in such a file.
 
 use std::path::PathBuf;
 use std::sync::Arc;

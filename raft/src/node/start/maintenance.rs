@@ -8,7 +8,7 @@ use crate::node::purge::{Retention, purge_log};
 use crate::node::recovery::parent;
 use crate::node::space::SpaceKeeper;
 
-/// Starts log purging, the consistency check, and the watch on the free space.
+/// Starts log purging, the consistency check, the watch on the free space, and the verification of the log.
 pub(super) fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer, consensus: &ConsensusLayer) {
     let Base {
         config, tasks, fault, ..
@@ -49,4 +49,5 @@ pub(super) fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer,
         retention,
     ));
     tasks.spawn(check.run());
+    tasks.spawn(log.log.clone().verify_unread(fault.clone()));
 }
