@@ -1,24 +1,21 @@
 //! `kelson-bench history`: replays a recorded history, and reports what it costs to store, replicate and
 //! list.
 //!
-//! A history has one JSON object per line: `type` (`PUT` or `DELETE`), and `key` and `value` in base64.
-//! Leases are not replayed. Each change is a request of its own, and the members take turns to receive them.
+//! [`recording`] describes the format. Leases are not replayed. Each change is a request of its own, and the
+//! members take turns to receive them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
-use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::client::connection::connect;
 use crate::cluster::Cluster;
 use crate::cluster::usage::disk_written;
+use crate::workload::recording::{self, Change};
 use crate::workload::values;
 
 /// Members of each cluster.
@@ -40,46 +37,13 @@ pub struct Plan {
     pub directory: PathBuf,
 }
 
-/// A put, or a delete if it has no value.
-#[derive(Debug, PartialEq)]
-struct Change {
-    key: Bytes,
-    value: Option<Bytes>,
-}
-
-#[derive(Deserialize)]
-struct Line {
-    r#type: String,
-    key: String,
-    value: Option<String>,
-}
-
-fn parse(text: &str) -> anyhow::Result<Vec<Change>> {
-    let change = |line| {
-        let Line { r#type, key, value } = serde_json::from_str(line)?;
-        let value = match r#type.as_str() {
-            "PUT" => Some(STANDARD.decode(value.unwrap_or_default())?.into()),
-            "DELETE" => None,
-            other => anyhow::bail!("unknown type {other:?}"),
-        };
-        let key = STANDARD.decode(key)?.into();
-        Ok(Change { key, value })
-    };
-    let lines = (1..).zip(text.lines());
-    let changes =
-        lines.map(|(number, line)| change(line).with_context(|| format!("line {number} of the history")));
-    let changes = changes.collect::<anyhow::Result<Vec<_>>>()?;
-    anyhow::ensure!(!changes.is_empty(), "the history is empty");
-    Ok(changes)
-}
-
 /// Replays the history on each server, first as recorded and then with random values of the same lengths.
 pub async fn run(plan: &Plan) -> anyhow::Result<()> {
     let text = match plan.history == Path::new("-") {
         true => std::io::read_to_string(std::io::stdin()),
         false => std::fs::read_to_string(&plan.history),
     };
-    let recorded = parse(&text.with_context(|| plan.history.display().to_string())?)?;
+    let recorded = recording::parse(&text.with_context(|| plan.history.display().to_string())?)?;
     let randomize = |change: &Change| Change {
         key: change.key.clone(),
         value: change
@@ -175,21 +139,4 @@ async fn list_time(cluster: &Cluster) -> anyhow::Result<Duration> {
     }
     times.sort_unstable();
     Ok(times[LISTS / 2])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn puts_and_deletes_are_read_and_a_bad_line_is_named() {
-        let text = "{\"rev\":2,\"type\":\"PUT\",\"key\":\"aw==\",\"value\":\"dg==\"}\n{\"type\":\"DELETE\",\"key\":\"aw==\"}\n";
-        let change = |value: Option<&'static str>| Change {
-            key: "k".into(),
-            value: value.map(Bytes::from),
-        };
-        assert_eq!(parse(text).unwrap(), [change(Some("v")), change(None)]);
-        let error = parse(&format!("{text}{{}}")).unwrap_err();
-        assert_eq!(error.to_string(), "line 3 of the history");
-    }
 }

@@ -8,6 +8,7 @@ pub mod failover;
 pub mod kv;
 pub mod lease_expiry;
 pub mod list;
+pub(crate) mod recording;
 pub mod txn;
 pub mod values;
 pub mod watch;
