@@ -13,7 +13,7 @@
 //! | [`stats`] | latency histograms, paired ratios, plots |
 //! | [`client`] | the HTTP/2 connection, the pacing timer, shared RPCs |
 //! | [`null_server`] | a server that does no work, as a reference |
-//! | [`cluster`] | server processes and their resource usage |
+//! | [`cluster`] | server processes, their emulated volumes and their resource usage |
 //! | [`workload`] | key-value, watch, lease, list and failover workloads |
 //! | [`calibration`] | the limits of the machine itself |
 //! | [`suite`] | the subcommands that combine workloads into reports |
@@ -37,6 +37,8 @@ use std::process::ExitCode;
 
 use cli::Subcommand;
 use client::connection;
+use cluster::cleanup::StopSignals;
+use cluster::volume;
 use stats::latency;
 use suite::{compare, count, everything, growth, history, kubernetes, large, pgo, soak, sweep, waits};
 use workload::kv::{self, Load};
@@ -45,10 +47,11 @@ use workload::kv::{self, Load};
 #[must_use]
 pub fn main() -> ExitCode {
     let result = cli::parse(std::env::args_os()).and_then(|subcommand| {
+        subcommand.volume().map(volume::isolate).transpose()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        runtime.block_on(run(subcommand))
+        runtime.block_on(run_until_stopped(subcommand))
     });
     match result.map_err(anyhow::Error::downcast::<clap::Error>) {
         Ok(()) => ExitCode::SUCCESS,
@@ -62,6 +65,15 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Runs `subcommand`. If it has volumes, a signal kills its members, because a volume lasts as long as its
+/// member does. `large` always catches the signals itself.
+async fn run_until_stopped(subcommand: Subcommand) -> anyhow::Result<()> {
+    if subcommand.volume().is_none() || matches!(subcommand, Subcommand::Large(_)) {
+        return run(subcommand).await;
+    }
+    StopSignals::catch()?.run(run(subcommand)).await
 }
 
 async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
@@ -103,6 +115,11 @@ async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
         Subcommand::Waits(plan) => waits::run(&plan).await,
         Subcommand::Large(plan) => large::run(&plan).await,
         Subcommand::NullServer { port, asked } => null_server::serve(port, asked).await,
+        Subcommand::ServeVolume {
+            spec,
+            bytes,
+            mount_point,
+        } => volume::serve(spec, bytes, &mount_point),
     }
 }
 

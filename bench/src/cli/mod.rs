@@ -4,6 +4,7 @@
 //! parsed and used; the exception is `--server`, which collects all of them.
 
 mod large;
+mod volume;
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -16,6 +17,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use tokio::time::Instant;
 
 use crate::cluster::binary;
+use crate::cluster::volume::spec::VolumeSpec;
 use crate::suite::growth::{self, Growing};
 use crate::suite::{compare, count, history, kubernetes, soak, sweep, waits};
 use crate::workload::kv::{Length, Load, Work};
@@ -56,6 +58,24 @@ pub enum Subcommand {
         port: u16,
         asked: Option<u16>,
     },
+    ServeVolume {
+        spec: VolumeSpec,
+        bytes: u64,
+        mount_point: PathBuf,
+    },
+}
+
+impl Subcommand {
+    /// Returns the emulated volume that each of the subcommand's members gets.
+    pub fn volume(&self) -> Option<VolumeSpec> {
+        match self {
+            Self::Compare(plan) | Self::CompareSimultaneously(plan) => plan.volume,
+            Self::Kubernetes(plan) => plan.volume,
+            Self::Waits(plan) => plan.volume,
+            Self::Large(plan) => plan.volume,
+            _ => None,
+        }
+    }
 }
 
 /// Parses a command line whose first word is the program's name.
@@ -79,7 +99,10 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
         },
         "load" => load(flags)?,
         "compare" => {
-            let plan = compare_plan(flags, flags.value("a")?, flags.value("b")?)?;
+            let plan = compare::Plan {
+                volume: volume::spec(flags)?,
+                ..compare_plan(flags, flags.value("a")?, flags.value("b")?)?
+            };
             if flags.value("simultaneous")? {
                 Subcommand::CompareSimultaneously(plan)
             } else {
@@ -116,6 +139,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
             port: flags.value("port")?,
             asked: Some(flags.value("asked")?).filter(|port| *port != 0),
         },
+        crate::cluster::volume::SUBCOMMAND => volume::serve_subcommand(flags)?,
         other => unreachable!("clap accepted the undeclared subcommand {other:?}"),
     })
 }
@@ -152,6 +176,7 @@ fn command() -> Command {
             waits_command(),
             large::command(),
             null_server,
+            volume::serve_command(),
         ])
 }
 
@@ -293,6 +318,7 @@ fn compare_command() -> Command {
             .default_value("false"),
         ])
         .args(compare_flags())
+        .args(volume::flags())
 }
 
 /// Returns the flags that `compare` and `everything` share.
@@ -336,6 +362,7 @@ fn compare_plan(flags: Flags<'_>, a: String, b: String) -> anyhow::Result<compar
         is_abridged: false,
         mutual_tls: flags.value("mutual-tls")?,
         a_with: flags.value("a-with")?,
+        volume: None,
         rows: rows.filter(|row| !row.is_empty()).map(str::to_owned).collect(),
         directory: flags.value("dir")?,
     })
@@ -433,6 +460,7 @@ fn kubernetes_command() -> Command {
             .default_value("false"),
             directory_flag(),
         ])
+        .args(volume::flags())
 }
 
 fn kubernetes_plan(flags: Flags<'_>) -> anyhow::Result<kubernetes::Plan> {
@@ -449,9 +477,10 @@ fn kubernetes_plan(flags: Flags<'_>) -> anyhow::Result<kubernetes::Plan> {
         extras: flags.value("with")?,
         values: flags.value("values")?,
         maintenance: flags.value("maintenance")?,
-        preload_bytes: (flags.value::<f64>("preload-gib")? * f64::from(1 << 30)) as u64,
+        preload_bytes: flags.gib("preload-gib")?,
         backup: flags.value("backup")?,
         restart: flags.value("restart")?,
+        volume: volume::spec(flags)?,
         directory: flags.value("dir")?,
     };
     anyhow::ensure!(
@@ -535,6 +564,7 @@ fn waits_command() -> Command {
             flag("list", "true|false", "Print the labels of the selected rows, and run nothing").default_value("false"),
             directory_flag(),
         ])
+        .args(volume::flags())
 }
 
 fn waits_plan(flags: Flags<'_>) -> anyhow::Result<waits::Plan> {
@@ -544,6 +574,7 @@ fn waits_plan(flags: Flags<'_>) -> anyhow::Result<waits::Plan> {
         etcd: flags.optional("b")?,
         only: only.filter(|text| !text.is_empty()).map(str::to_owned).collect(),
         lists: flags.value("list")?,
+        volume: volume::spec(flags)?,
         directory: flags.value("dir")?,
     })
 }
@@ -621,6 +652,11 @@ impl<'a> Flags<'a> {
 
     fn seconds(self, name: &str) -> anyhow::Result<Duration> {
         self.value(name).map(Duration::from_secs)
+    }
+
+    /// Parses a number of GiB, which may have a fraction, and returns it in bytes.
+    fn gib(self, name: &str) -> anyhow::Result<u64> {
+        Ok((self.value::<f64>(name)? * f64::from(1 << 30)) as u64)
     }
 
     fn minutes(self) -> anyhow::Result<Duration> {

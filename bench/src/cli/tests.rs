@@ -107,6 +107,53 @@ fn compare_loads_both_clusters_at_once_only_if_asked() {
 }
 
 #[test]
+fn four_subcommands_take_a_volume() {
+    for command in [
+        "compare --a x --b y",
+        "compare --a x --b y --simultaneous true",
+        "k8s --server x",
+        "large --server x",
+        "waits",
+    ] {
+        let volume = |flags| {
+            Some(
+                parse_line(&format!("{command}{flags}"))
+                    .unwrap()
+                    .volume()?
+                    .to_string(),
+            )
+        };
+        assert_eq!(volume(""), None);
+        assert_eq!(
+            volume(" --volume gp3").unwrap(),
+            "an emulated volume (800 µs, 3000 operations/s, 125 MiB/s, ext4)"
+        );
+        assert_eq!(
+            volume(" --volume 1,2,3 --volume-fs xfs").unwrap(),
+            "an emulated volume (1 µs, 2 operations/s, 3 MiB/s, xfs)"
+        );
+    }
+}
+
+#[test]
+fn large_runs_the_cold_steps_only_if_asked() {
+    parsed!(Subcommand::Large(plan) = "large --server x");
+    assert!(!plan.has_cold_steps());
+    parsed!(
+        Subcommand::Large(plan) = "large --server x --steps join,cold --cold-gib 0.5 --cold-memory-mib 64"
+    );
+    let names = Vec::from_iter(plan.steps.iter().map(|step| step.name()));
+    assert_eq!(
+        names.join(" "),
+        "join cold-list cold-page cold-watch cold-snapshot cold-compact"
+    );
+    assert_eq!(
+        (plan.cold.bytes, plan.cold.memory_bytes),
+        (512 << 20, Some(64 << 20))
+    );
+}
+
+#[test]
 fn every_workload_has_a_name() {
     for (name, work) in [
         ("put", Work::Put),
@@ -341,6 +388,16 @@ fn an_error_names_what_is_wrong() {
         ("large --server x --value-bytes 2000000", "--value-bytes"),
         ("large --server x --steps join,bogus", "old-page"),
         ("large --server x --stall-seconds 0", "--stall-seconds"),
+        ("large --server x --steps cold --cold-gib 0", "--cold-gib"),
+        (
+            "large --server x --steps cold --cold-memory-mib 0",
+            "--cold-memory-mib",
+        ),
+        ("large --server x --cold-memory-mib 512", "a cold step"),
+        ("k8s --server x --volume gp2", "gp3, small or"),
+        ("waits --volume gp3 --volume-fs zfs", "ext4 and xfs"),
+        ("waits --volume-fs xfs", "needs --volume"),
+        ("everything --volume gp3", "--volume"),
         ("soak --server x --share most", "--share"),
     ] {
         let error = error_of(line).to_string();

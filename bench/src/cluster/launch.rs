@@ -1,4 +1,4 @@
-//! [`Launch`]: the command line and the environment of one member.
+//! [`Launch`]: the command line, the environment and the volume of one member.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -7,15 +7,25 @@ use anyhow::Context;
 use kelson_ports::free_ports;
 use tokio::process::{Child, Command};
 
+use super::memory_limit::MemoryLimit;
 use super::secrets::Secrets;
 use super::setup::Setup;
+use super::volume::Volume;
 use crate::client::tls::{self, CredentialFiles, Credentials};
+
+/// The size of a volume as a multiple of the quota, which allows for the WAL and for a second copy of the
+/// database. The image takes only the space that was written.
+const VOLUME_BYTES_PER_QUOTA_BYTE: u64 = 2;
 
 /// What a member's command line is made of.
 pub(super) struct Launch {
     pub(super) binary: String,
     pub(super) setup: Setup,
+    /// The cluster's directory, which holds `data` or the mount point of `volume`.
+    directory: PathBuf,
     pub(super) data: PathBuf,
+    pub(super) volume: Option<Volume>,
+    pub(super) memory_limit: Option<MemoryLimit>,
     pub(super) credentials: Option<CredentialFiles>,
     pub(super) secrets: Secrets,
     /// Whether the member joins a cluster that exists.
@@ -55,18 +65,35 @@ pub(super) fn of_cluster(binary: &str, directory: &Path, setup: Setup) -> anyhow
         .enumerate()
         .map(|(number, ports)| format!("{}={}", name(number), url(setup, ports.peer)))
         .collect();
-    let launches = ports.iter().enumerate().map(|(number, ports)| Launch {
-        binary: binary.to_owned(),
-        setup,
-        data: directory.join(name(number)),
-        credentials: credentials.clone(),
-        secrets: secrets.clone(),
-        joins: false,
-        name: name(number),
-        ports: *ports,
-        initial_cluster: all.join(","),
+    let launches = ports.iter().enumerate().map(|(number, ports)| {
+        let (data, volume) = data_directory(setup, directory, &name(number))?;
+        Ok(Launch {
+            binary: binary.to_owned(),
+            setup,
+            directory: directory.to_owned(),
+            data,
+            volume,
+            memory_limit: None,
+            credentials: credentials.clone(),
+            secrets: secrets.clone(),
+            joins: false,
+            name: name(number),
+            ports: *ports,
+            initial_cluster: all.join(","),
+        })
     });
-    Ok(launches.collect())
+    launches.collect()
+}
+
+/// Returns the path of the data directory of the member `name`, and creates its volume if `setup` has one.
+/// The data directory is below the volume's root, because a restore refuses a directory that exists.
+fn data_directory(setup: Setup, directory: &Path, name: &str) -> anyhow::Result<(PathBuf, Option<Volume>)> {
+    let Some(spec) = setup.volume else {
+        return Ok((directory.join(name), None));
+    };
+    let bytes = VOLUME_BYTES_PER_QUOTA_BYTE * setup.quota_bytes;
+    let volume = Volume::create(spec, bytes, directory.join(name).with_extension("volume"))?;
+    Ok((volume.mount_point().join(name), Some(volume)))
 }
 
 fn url(setup: Setup, port: u16) -> String {
@@ -75,14 +102,18 @@ fn url(setup: Setup, port: u16) -> String {
 }
 
 impl Launch {
-    /// Returns the command line of a single member beside this one, with its certificates but without its
-    /// secrets.
-    pub(super) fn alone(&self, name: &str) -> anyhow::Result<Self> {
+    /// Returns the command line of a single member in `directory`, with this one's certificates but without
+    /// its secrets.
+    pub(super) fn alone(&self, name: &str, directory: &Path) -> anyhow::Result<Self> {
         let ports = Ports::free(1)?[0];
+        let (data, volume) = data_directory(self.setup, directory, name)?;
         Ok(Self {
             binary: self.binary.clone(),
             setup: self.setup,
-            data: self.data.with_file_name(name),
+            directory: directory.to_owned(),
+            data,
+            volume,
+            memory_limit: None,
             credentials: self.credentials.clone(),
             secrets: Secrets::default(),
             joins: false,
@@ -93,8 +124,8 @@ impl Launch {
     }
 
     /// Returns the command line of an additional member of this one's cluster, without its secrets.
-    pub(super) fn joining(&self, name: &str) -> anyhow::Result<Self> {
-        let mut launch = self.alone(name)?;
+    pub(super) fn joining(&self, name: &str, directory: &Path) -> anyhow::Result<Self> {
+        let mut launch = self.alone(name, directory)?;
         launch.initial_cluster = format!("{},{}", self.initial_cluster, launch.initial_cluster);
         launch.joins = true;
         Ok(launch)
@@ -146,6 +177,9 @@ impl Launch {
         if let Some(workers) = self.setup.workers {
             command.env("ETCD_WORKER_THREADS", workers.to_string());
         }
+        if let Some(limit) = &self.memory_limit {
+            limit.apply_to(&mut command)?;
+        }
         command
             .stdout(Stdio::null())
             .stderr(self.log()?)
@@ -179,7 +213,7 @@ impl Launch {
     }
 
     fn log(&self) -> anyhow::Result<Stdio> {
-        let Some(directory) = self.data.ancestors().nth(2).filter(|_| self.setup.keeps_logs) else {
+        let Some(directory) = self.directory.parent().filter(|_| self.setup.keeps_logs) else {
             return Ok(Stdio::null());
         };
         let path = directory.join(&self.name).with_extension("log");

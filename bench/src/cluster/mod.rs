@@ -6,8 +6,11 @@
 pub mod binary;
 pub mod callgrind;
 pub mod checkpoints;
+pub(crate) mod cleanup;
+pub(crate) mod disk_io;
 pub mod gauge;
 mod launch;
+pub(crate) mod memory_limit;
 mod operations;
 pub(crate) mod page_cache;
 mod procedures;
@@ -16,6 +19,7 @@ pub mod server;
 pub mod setup;
 mod supervision;
 pub mod usage;
+pub(crate) mod volume;
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,6 +32,7 @@ use self::gauge::Gauge;
 use self::server::{START_TIMEOUT, Server, start};
 use self::setup::Setup;
 use self::usage::{ThreadTimes, Usage, bytes_below, disk_written};
+use self::volume::{Volume, VolumeCounter};
 use crate::client::rpc;
 use crate::client::tls::{self, CredentialFiles};
 
@@ -155,7 +160,7 @@ impl Cluster {
     /// Waits until the members have done what their last load left to do.
     pub async fn wait_until_idle(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + IDLE_TIMEOUT;
-        let used = || anyhow::Ok((self.usage()?.cpu, disk_written(self.directory.path())?));
+        let used = || anyhow::Ok((self.usage()?.cpu, self.disk_written()?));
         let mut before = used()?;
         while Instant::now() < deadline {
             tokio::time::sleep(IDLE_WINDOW).await;
@@ -170,6 +175,28 @@ impl Cluster {
             before = now;
         }
         Ok(())
+    }
+
+    /// Returns the bytes written so far to the members' volumes. Without volumes, it returns
+    /// [`disk_written`] of the cluster's directory.
+    pub fn disk_written(&self) -> anyhow::Result<Option<u64>> {
+        if self.volumes().next().is_none() {
+            return disk_written(self.directory.path());
+        }
+        self.volumes()
+            .map(|volume| disk_written(volume.mount_point()))
+            .sum()
+    }
+
+    /// Starts to count what the volumes of all members do.
+    pub(crate) fn count_volume_io(&self) -> anyhow::Result<VolumeCounter> {
+        VolumeCounter::start(self.volumes())
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.members
+            .iter()
+            .filter_map(|member| member.launch.volume.as_ref())
     }
 
     /// From here on peaks of memory are counted anew.

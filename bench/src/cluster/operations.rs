@@ -12,6 +12,7 @@ use super::Cluster;
 use super::launch::{self, Launch};
 use super::server::{START_TIMEOUT, Server};
 use super::setup::Setup;
+use super::volume::VolumeCounter;
 
 /// How often a member that is catching up is checked.
 const POLL_PERIOD: Duration = Duration::from_millis(10);
@@ -26,6 +27,11 @@ impl Unstarted {
     /// Returns the URL on which the member will listen for peers.
     pub(crate) fn peer_url(&self) -> String {
         self.launch.peer_url()
+    }
+
+    /// Starts to count what the member's volume does.
+    pub(crate) fn count_volume_io(&self) -> anyhow::Result<VolumeCounter> {
+        VolumeCounter::start(&self.launch.volume)
     }
 
     /// Returns the command with which `tool` creates the member's data directory from `snapshot`.
@@ -53,8 +59,12 @@ impl Cluster {
     /// served.
     pub(crate) async fn bootstrap_another(&self, members: usize) -> anyhow::Result<(Duration, Self)> {
         let directory = self.scratch_directory()?;
-        let binary = &self.members[0].launch.binary;
-        let launches = launch::of_cluster(binary, directory.path(), Setup::of(members))?;
+        let own = &self.members[0].launch;
+        let setup = Setup {
+            volume: own.setup.volume,
+            ..Setup::of(members)
+        };
+        let launches = launch::of_cluster(&own.binary, directory.path(), setup)?;
         let start = Instant::now();
         let members = launches
             .into_iter()
@@ -113,14 +123,16 @@ impl Cluster {
         }
     }
 
-    /// Creates a directory on the members' file system.
+    /// Creates a directory within the cluster's. It is not on a member's volume.
     pub(crate) fn scratch_directory(&self) -> anyhow::Result<tempfile::TempDir> {
         Ok(tempfile::tempdir_in(self.directory.path())?)
     }
 
     /// Returns a member that will form a cluster of its own.
     pub(crate) fn single_member(&self) -> anyhow::Result<Unstarted> {
-        Self::unstarted(self.members[0].launch.alone("single")?, self.directory.path())
+        let directory = self.scratch_directory()?;
+        let launch = self.members[0].launch.alone("single", directory.path())?;
+        Ok(Unstarted { launch, directory })
     }
 
     /// Returns a member that will join this cluster, once its peer URL has been added.
@@ -130,12 +142,8 @@ impl Cluster {
 
     /// Returns a member like [`Cluster::joining_member`], with its data and any log below `parent`.
     pub(crate) fn joining_member_in(&self, parent: &Path) -> anyhow::Result<Unstarted> {
-        Self::unstarted(self.members[0].launch.joining("joining")?, parent)
-    }
-
-    fn unstarted(mut launch: Launch, parent: &Path) -> anyhow::Result<Unstarted> {
         let directory = tempfile::tempdir_in(parent)?;
-        launch.data = directory.path().join(&launch.name);
+        let launch = self.members[0].launch.joining("joining", directory.path())?;
         Ok(Unstarted { launch, directory })
     }
 }

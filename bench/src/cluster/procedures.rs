@@ -75,7 +75,7 @@ impl Cluster {
         let launch = &self.members[0].launch;
         let snapshot = self.directory.path().join("export.db");
         succeed(&mut self.members[0].export_command(&snapshot)?).await?;
-        let copy = launch.alone("restored")?;
+        let copy = launch.alone("restored", self.directory.path())?;
         let mut restore = Command::new(&launch.binary);
         restore
             .args(["snapshot", "restore", "--keep-revision"])

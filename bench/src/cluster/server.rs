@@ -25,9 +25,10 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One member, killed when dropped.
 pub struct Server {
+    /// Declared before `launch`, so that the process is killed before its volume waits for it.
+    pub(super) child: Child,
     pub(super) launch: Launch,
     _directory: Option<tempfile::TempDir>,
-    pub(super) child: Child,
     /// What the processes that [`Server::shut_down`] has ended used.
     earlier: Usage,
 }

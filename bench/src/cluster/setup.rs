@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::volume::spec::VolumeSpec;
+
 /// How a cluster is started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -21,6 +23,8 @@ pub struct Setup {
     pub keeps_logs: bool,
     /// Whether the members run under callgrind, with timers that are slow enough for it.
     pub callgrind: bool,
+    /// The emulated volume that each member gets; `None` for the file system of the cluster's directory.
+    pub volume: Option<VolumeSpec>,
 }
 
 /// The optional features of a production cluster. Kelson's own are passed in the environment, where etcd
@@ -78,6 +82,7 @@ impl Setup {
             extras: Extras::default(),
             keeps_logs: false,
             callgrind: false,
+            volume: None,
         }
     }
 }
@@ -94,6 +99,8 @@ impl fmt::Display for Setup {
         if self.mutual_tls {
             write!(f, " over mutual TLS")?;
         }
-        write!(f, "{}", self.extras)
+        write!(f, "{}", self.extras)?;
+        self.volume
+            .map_or(Ok(()), |volume| write!(f, ", each on {volume}"))
     }
 }

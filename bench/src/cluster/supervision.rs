@@ -8,10 +8,12 @@ use anyhow::Context;
 use rustix::process::Signal;
 use tokio::process::Command;
 
-use super::Cluster;
+use super::memory_limit::MemoryLimit;
 use super::secrets::Secrets;
 use super::server::Server;
 use super::setup::Extras;
+use super::volume::VolumeCounter;
+use super::{Cluster, page_cache};
 
 impl Cluster {
     /// Returns the first member.
@@ -40,6 +42,25 @@ impl Server {
             self.signal(signal)?;
         }
         Ok(self.child.wait().await?)
+    }
+
+    /// Removes the stopped member's files from the kernel's caches, as a reboot does. Without a volume, the
+    /// file system's metadata stays cached.
+    pub(crate) fn empty_caches(&self) -> anyhow::Result<()> {
+        match &self.launch.volume {
+            Some(volume) => volume.remount(),
+            None => page_cache::evict(&self.launch.data).context("cannot empty the page cache"),
+        }
+    }
+
+    /// Starts to count what the member's volume does.
+    pub(crate) fn count_volume_io(&self) -> anyhow::Result<VolumeCounter> {
+        VolumeCounter::start(&self.launch.volume)
+    }
+
+    /// Makes later processes run under `limit`, or without one.
+    pub(crate) fn set_memory_limit(&mut self, limit: Option<MemoryLimit>) {
+        self.launch.memory_limit = limit;
     }
 
     /// Makes later processes run `binary`, and returns the previous one.

@@ -4,10 +4,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
 use procfs::process::Process;
 use procfs::{CpuTime, CurrentSI, KernelStats};
 use serde::Serialize;
+
+use super::disk_io::DiskIo;
 
 /// What files are counted in.
 pub(super) const BLOCK_BYTES: u64 = 512;
@@ -154,15 +155,7 @@ impl MachineTime {
 /// programs is whole folios of its cache, a thousand times what a small write into a large file comes to.
 /// None where the directory is on no disk of its own, as in memory.
 pub fn disk_written(directory: &Path) -> anyhow::Result<Option<u64>> {
-    const SECTOR_BYTES: u64 = 512;
-    let device = std::fs::metadata(directory)?.dev();
-    let major = ((device >> 8) & 0xfff) | ((device >> 32) & !0xfff);
-    let minor = (device & 0xff) | ((device >> 12) & !0xff);
-    let Ok(stat) = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")) else {
-        return Ok(None);
-    };
-    let sectors = stat.split_whitespace().nth(6).context("no sectors written")?;
-    Ok(Some(sectors.parse::<u64>()? * SECTOR_BYTES))
+    Ok(DiskIo::of(directory)?.map(|io| io.written_bytes))
 }
 
 /// Blocks taken by all files below a directory, in bytes. A file that goes meanwhile counts for nothing.

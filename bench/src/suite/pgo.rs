@@ -166,6 +166,7 @@ async fn work_for_many_nodes(server: &Path, directory: &Path) -> anyhow::Result<
         preload_bytes: 0,
         backup: false,
         restart: false,
+        volume: None,
         directory: directory.to_owned(),
     };
     println!("  the requests of {} nodes", plan.nodes);

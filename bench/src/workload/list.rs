@@ -15,7 +15,7 @@ use crate::client::connection::Channel;
 use crate::stats::latency::Summary;
 
 /// Objects of a page, as kube-apiserver's caches read them.
-const PAGE: i64 = 10_000;
+pub const PAGE: i64 = 10_000;
 
 /// How everything is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub async fn list(
         let found = match mode {
             ListMode::Unary => client.range(everything()).await?.into_inner().kvs.len() as u64,
             ListMode::Streamed => streamed(&mut client).await?,
-            ListMode::Paged => paged(&mut client, &everything()).await?,
+            ListMode::Paged => paged(&mut client, &everything(), PAGE).await?,
         };
         anyhow::ensure!(found == keys, "{found} keys {mode} where {keys} are");
         summary.took(sent.elapsed());
@@ -89,13 +89,17 @@ async fn streamed(client: &mut KvClient<Channel>) -> anyhow::Result<u64> {
     Ok(found)
 }
 
-/// Reads all of `range` in pages; returns how many keys there are.
-pub async fn paged(client: &mut KvClient<Channel>, range: &RangeRequest) -> anyhow::Result<u64> {
+/// Reads all of `range` in pages of `page_keys`; returns how many keys there are.
+pub async fn paged(
+    client: &mut KvClient<Channel>,
+    range: &RangeRequest,
+    page_keys: i64,
+) -> anyhow::Result<u64> {
     let (mut key, mut revision, mut found) = (range.key.clone(), 0, 0);
     loop {
         let request = RangeRequest {
             key: key.clone(),
-            limit: PAGE,
+            limit: page_keys,
             revision,
             ..range.clone()
         };

@@ -25,6 +25,14 @@ pub(crate) fn watch_prefix(prefix: &'static str, start_revision: i64) -> WatchCr
     }
 }
 
+/// Returns a watcher like [`watch_prefix`] that also receives previous values, as those of kube-apiserver do.
+pub(crate) fn watch_with_previous(prefix: &'static str, start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        prev_kv: true,
+        ..watch_prefix(prefix, start_revision)
+    }
+}
+
 /// The watchers of one stream. Dropping them closes the stream.
 pub(crate) struct Watchers {
     count: usize,

@@ -1,7 +1,6 @@
 //! Measures one row on a running cluster: preloads its data, runs the workload, and records latency,
 //! throughput and resource usage.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -16,7 +15,7 @@ use crate::calibration::host_stalls::{LongestStalls, longest_stalls};
 use crate::client::connection::{self, Channel};
 use crate::client::rpc;
 use crate::cluster::Cluster;
-use crate::cluster::usage::{MachineTime, Usage, disk_written, own_cpu};
+use crate::cluster::usage::{MachineTime, Usage, own_cpu};
 use crate::stats::latency::{Summary, median};
 use crate::stats::ratio;
 use crate::workload::etcd_tool;
@@ -127,9 +126,11 @@ pub async fn measure(
         None => None,
     };
     let thread_times = || leader.map(|leader| cluster.thread_times(leader)).transpose();
-    let (before, threads_before) = (Used::so_far(cluster, &plan.directory)?, thread_times()?);
+    let volumes = cluster.count_volume_io()?;
+    let (before, threads_before) = (Used::so_far(cluster)?, thread_times()?);
     let mut outcome = perform(cluster, row, rate, plan, &channels, prepared.nodes).await?;
-    let (after, threads) = (Used::so_far(cluster, &plan.directory)?, thread_times()?);
+    let (after, threads) = (Used::so_far(cluster)?, thread_times()?);
+    let volumes = volumes.read()?;
     let (file_bytes, database_over_used) = (cluster.file_bytes()?, cluster.database_over_used().await?);
     // What the machine alone makes of a p99 takes a minute or two to find out.
     let wants_bound = |over_calm: Option<f64>, most| !plan.is_abridged || over_calm > Some(most);
@@ -162,6 +163,7 @@ pub async fn measure(
         outcome.put_p99_over_calm_beside_others = beside.put_p99_over_calm;
     }
     Ok(Figures {
+        volumes,
         files_mib: file_bytes >> 20,
         database_over_used,
         thread_shares: threads
@@ -483,11 +485,11 @@ struct Used {
 }
 
 impl Used {
-    fn so_far(cluster: &Cluster, directory: &Path) -> anyhow::Result<Self> {
+    fn so_far(cluster: &Cluster) -> anyhow::Result<Self> {
         Ok(Self {
             members: cluster.usage()?,
             own_cpu: own_cpu()?,
-            disk: disk_written(directory)?,
+            disk: cluster.disk_written()?,
             grown_bytes: 0,
             machine: MachineTime::so_far()?,
             percent_stolen: 0.0,
@@ -522,6 +524,7 @@ fn figures(outcome: &Outcome, used: Used) -> Figures {
         cpu_us: each(micros(used.members.cpu)),
         generator_cpu_us: each(micros(used.own_cpu)),
         disk_bytes: used.disk.map(each),
+        volumes: None,
         peak_resident_mib: used.members.peak_resident_bytes >> 20,
         grown_mib: used.grown_bytes >> 20,
         grown_bytes_each: each(used.grown_bytes),

@@ -25,6 +25,7 @@ use crate::calibration::Calibration;
 use crate::calibration::null_cluster::{BesideRow, ToolRow};
 use crate::cluster::Cluster;
 use crate::cluster::setup::{Extras, Setup};
+use crate::cluster::volume::spec::VolumeSpec;
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;
@@ -56,6 +57,8 @@ pub struct Plan {
     pub mutual_tls: bool,
     /// The features that only server A runs with. If B is the same binary, the comparison shows their cost.
     pub a_with: Extras,
+    /// The emulated volume that each member gets, if any.
+    pub volume: Option<VolumeSpec>,
     /// Which of the rows, by name; empty: all.
     pub rows: Vec<String>,
     /// Where clusters keep their data, and the report goes.
@@ -67,6 +70,7 @@ impl Plan {
     fn setup(&self) -> Setup {
         Setup {
             mutual_tls: self.mutual_tls,
+            volume: self.volume,
             ..Setup::of(MEMBERS)
         }
     }
@@ -88,6 +92,7 @@ pub async fn compare(plan: &Plan) -> anyhow::Result<Report> {
         b: name_of(&plan.b)?,
         pairs: plan.pairs,
         seconds: plan.seconds,
+        volume: plan.volume.map(|volume| volume.to_string()),
         calibration,
         rows: rows
             .iter()
@@ -157,6 +162,7 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
                     let binary = [&plan.a, &plan.b][side];
                     let setup = Setup {
                         extras: [plan.a_with, Extras::default()][side],
+                        volume: plan.volume,
                         ..row.own_cluster.unwrap_or(plan.setup())
                     };
                     let cluster = Cluster::start_with(binary, setup, &plan.directory).await?;

@@ -32,6 +32,12 @@ impl fmt::Display for Spread {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "A: `{}`; B: `{}`", self.a, self.b)?;
+        if let Some(volume) = &self.volume {
+            writeln!(
+                f,
+                "\nEach member is on {volume}. The calibration and the probes use the machine's own disk."
+            )?;
+        }
         writeln!(
             f,
             "\n{} of {} interleaved pairs, three members each with equal flags, {} s per load. Ratios are A/B: the median and \
@@ -58,6 +64,9 @@ impl fmt::Display for Report {
             for (side, name) in ["A", "B"].into_iter().enumerate() {
                 if let Some(rate) = caught_up(side).filter(|rate| !rate.is_nan()) {
                     write!(f, "; it caught up at {rate:.0} events/s on {name}")?;
+                }
+                if let Some(io) = row.volumes(side) {
+                    write!(f, "; the emulated volumes of {name} served {io}")?;
                 }
             }
             if row.name == IDLE_WATCHERS

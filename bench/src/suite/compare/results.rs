@@ -5,6 +5,7 @@ use serde::Serialize;
 use crate::calibration::Calibration;
 use crate::calibration::disk::DiskTail;
 use crate::calibration::host_stalls::LongestStalls;
+use crate::cluster::disk_io::DiskIo;
 use crate::cluster::usage::ThreadShares;
 use crate::stats::ratio::middle;
 use crate::suite::growth::Growth;
@@ -28,6 +29,8 @@ pub struct Figures {
     pub generator_cpu_us: f64,
     /// Bytes written to the disk for each request, where there is one.
     pub disk_bytes: Option<f64>,
+    /// What the emulated volumes of all members did during the row; not known where a member was killed.
+    pub volumes: Option<DiskIo>,
     /// Most memory that any member had resident during the row.
     pub peak_resident_mib: u64,
     /// How much of that came during this row.
@@ -86,6 +89,8 @@ pub struct Report {
     pub pairs: usize,
     /// Time each load was measured for.
     pub seconds: u64,
+    /// The emulated volume of each member, if any.
+    pub volume: Option<String>,
     /// What the machine can do.
     pub calibration: Calibration,
     /// Load by load.
@@ -126,6 +131,19 @@ impl RowReport {
     pub fn median(&self, side: usize, of: impl Fn(&Figures) -> f64) -> Option<f64> {
         let values = self.pairs.iter().filter_map(|pair| pair[side].as_ref()).map(of);
         Spread::of(values.collect()).map(|spread| spread.median)
+    }
+
+    /// Returns the median of each count of one side's volumes.
+    pub(super) fn volumes(&self, side: usize) -> Option<DiskIo> {
+        let runs = || self.pairs.iter().filter_map(|pair| pair[side].as_ref()?.volumes);
+        let median =
+            |of: fn(DiskIo) -> u64| Some(Spread::of(runs().map(|io| of(io) as f64).collect())?.median as u64);
+        Some(DiskIo {
+            reads: median(|io| io.reads)?,
+            read_bytes: median(|io| io.read_bytes)?,
+            writes: median(|io| io.writes)?,
+            written_bytes: median(|io| io.written_bytes)?,
+        })
     }
 
     /// A's figure as a share of B's, over the pairs.
@@ -172,6 +190,7 @@ mod tests {
             cpu_us: 10.0,
             generator_cpu_us: 5.0,
             disk_bytes: None,
+            volumes: None,
             peak_resident_mib: 50,
             grown_mib: 5,
             grown_bytes_each: 50.0,

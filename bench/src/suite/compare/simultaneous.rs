@@ -15,6 +15,7 @@ use super::{Plan, name_of};
 use crate::client::connection::{self, Channel};
 use crate::client::timer::Timer;
 use crate::cluster::Cluster;
+use crate::cluster::disk_io::DiskIo;
 use crate::cluster::setup::{Extras, Setup};
 use crate::cluster::usage::exact_cpu_of;
 use crate::stats::ratio::{Ratio, median};
@@ -100,9 +101,19 @@ pub(crate) async fn compare(plan: &Plan) -> anyhow::Result<()> {
     );
     println!("{}, {} rounds of {} s\n", plan.setup(), plan.pairs, plan.seconds);
     println!("| workload | requests/s | CPU per request: A, µs | B, µs | A/B |\n|---|--:|--:|--:|---|");
+    let mut notes = String::new();
     for row in rows {
-        let rounds = measure(plan, row).await.context(row.name)?;
+        let (rounds, volumes) = measure(plan, row).await.context(row.name)?;
         println!("{}", table_row(row, &rounds));
+        if let [Some(a), Some(b)] = volumes {
+            notes += &format!(
+                "\n* {}: the emulated volumes of A served {a}, and those of B {b}",
+                row.name
+            );
+        }
+    }
+    if !notes.is_empty() {
+        println!("{notes}");
     }
     Ok(())
 }
@@ -126,22 +137,24 @@ fn table_row(row: &Row, rounds: &[[f64; 2]]) -> String {
     format!("| {} | {} | {a:.0} | {b:.0} | {ratio} |", row.name, row.rate)
 }
 
-/// Returns the CPU time per request of A and of B in each round, in microseconds.
-async fn measure(plan: &Plan, row: &Row) -> anyhow::Result<Vec<[f64; 2]>> {
+/// Returns the CPU time per request of A and of B in each round, in microseconds, and what their volumes did
+/// in all rounds.
+async fn measure(plan: &Plan, row: &Row) -> anyhow::Result<(Vec<[f64; 2]>, [Option<DiskIo>; 2])> {
     let mut a = Side::start(plan, &plan.a, plan.a_with, row).await?;
     let mut b = Side::start(plan, &plan.b, Extras::default(), row).await?;
     // One cluster's requests fall between the other's, so that neither is always the second to run.
     let offset = Duration::from_secs_f64(0.5 / row.rate);
-    let mut run = async |time| {
+    let run = async |a: &mut Side, b: &mut Side, time| {
         let start = Instant::now();
         tokio::try_join!(a.run(start, time), b.run(start + offset, time)).map(<[f64; 2]>::from)
     };
-    run(WARM_UP).await?;
+    run(&mut a, &mut b, WARM_UP).await?;
+    let (volumes_of_a, volumes_of_b) = (a.cluster.count_volume_io()?, b.cluster.count_volume_io()?);
     let mut rounds = Vec::new();
     for _ in 0..plan.pairs {
-        rounds.push(run(Duration::from_secs(plan.seconds)).await?);
+        rounds.push(run(&mut a, &mut b, Duration::from_secs(plan.seconds)).await?);
     }
-    Ok(rounds)
+    Ok((rounds, [volumes_of_a.read()?, volumes_of_b.read()?]))
 }
 
 /// One cluster and its client.

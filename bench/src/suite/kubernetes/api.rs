@@ -217,7 +217,7 @@ impl Api {
     /// Reads all of a resource in pages; returns how many objects there are.
     pub async fn list(&self, resource: &str) -> Result<u64, Status> {
         let attempt = async |channel| {
-            let listed = list::paged(&mut kv(channel), &range_of(resource)).await;
+            let listed = list::paged(&mut kv(channel), &range_of(resource), list::PAGE).await;
             listed.map_err(|error| {
                 error
                     .downcast()

@@ -29,7 +29,6 @@ use self::watching::Watchers;
 use crate::client::balancer::Balancer;
 use crate::client::connection;
 use crate::cluster::Cluster;
-use crate::cluster::usage::disk_written;
 
 /// Connections of an apiserver: one for each of the larger resources and one for all others, about.
 const CONNECTIONS: usize = 12;
@@ -73,7 +72,8 @@ pub(super) async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Resul
     );
     let watchers = Watchers::open(&api).await?;
     cluster.reset_peak_memory()?;
-    let (cpu, disk) = (cluster.usage()?.cpu, disk_written(&plan.directory)?);
+    let (cpu, disk) = (cluster.usage()?.cpu, cluster.disk_written()?);
+    let volumes = cluster.count_volume_io()?;
     let start = api.start();
     let record = Arc::new(Record::new(start));
     let traffic = Arc::new(Traffic::new(api.clone(), record.clone(), start));
@@ -106,11 +106,14 @@ pub(super) async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Resul
         usage.peak_resident_bytes >> 20,
         usage.resident_bytes >> 20,
         cluster.file_bytes()? >> 20,
-        match (disk_written(&plan.directory)?, disk) {
+        match (cluster.disk_written()?, disk) {
             (Some(after), Some(before)) => format!("{} MiB", (after - before) >> 20),
             _ => "nobody knows how much was".to_owned(),
         },
     );
+    if let Some(io) = volumes.read()? {
+        println!("{name}: the emulated volumes of all members served {io} in {seconds:.0} s\n");
+    }
     if plan.extras.archive {
         export::compare(name, &cluster).await?;
     }

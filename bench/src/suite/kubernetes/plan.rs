@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::cluster::setup::{Extras, Setup};
+use crate::cluster::volume::spec::VolumeSpec;
 use crate::workload::values::Values;
 
 /// Settings of a run.
@@ -40,6 +41,8 @@ pub struct Plan {
     pub backup: bool,
     /// Whether a member is killed and restarted at the end.
     pub restart: bool,
+    /// The emulated volume that each member gets, if any.
+    pub volume: Option<VolumeSpec>,
     /// Where clusters keep their data.
     pub directory: PathBuf,
 }
@@ -53,6 +56,7 @@ impl Plan {
             extras: self.extras,
             quota_bytes: plain.quota_bytes + 2 * self.preload_bytes,
             keeps_logs: self.maintenance,
+            volume: self.volume,
             ..plain
         }
     }

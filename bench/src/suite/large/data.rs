@@ -97,34 +97,44 @@ impl Data {
     pub(super) async fn put(
         &mut self,
         channel: &Channel,
-        mut numbers: impl Iterator<Item = u64>,
+        numbers: impl Iterator<Item = u64>,
         lease: i64,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
+        let (values, value_bytes) = (self.values, self.value_bytes);
+        let puts = numbers.map(|number| PutRequest {
+            lease,
+            ..put_request(key(number), values.generate(value_bytes))
+        });
+        let puts_per_txn = PUTS_PER_TXN_MAX.min(VALUE_BYTES_MAX / value_bytes.max(1));
+        self.send(channel, puts, puts_per_txn, bar).await
+    }
+
+    /// Sends `puts` in concurrent transactions of `puts_per_txn`, and counts their rows.
+    pub(super) async fn send(
+        &mut self,
+        channel: &Channel,
+        mut puts: impl Iterator<Item = PutRequest>,
+        puts_per_txn: usize,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<()> {
         bar.set_position(0);
-        bar.set_length(numbers.size_hint().1.unwrap_or(0) as u64);
-        let puts_per_txn = PUTS_PER_TXN_MAX.min(VALUE_BYTES_MAX / self.value_bytes.max(1));
+        bar.set_length(puts.size_hint().1.unwrap_or(0) as u64);
         let mut calls = JoinSet::new();
         loop {
             while calls.len() < TXNS_IN_FLIGHT {
-                let batch: Vec<u64> = numbers.by_ref().take(puts_per_txn).collect();
+                let batch: Vec<PutRequest> = puts.by_ref().take(puts_per_txn).collect();
                 if batch.is_empty() {
                     break;
                 }
-                calls.spawn(put_batch(
-                    channel.clone(),
-                    batch,
-                    self.value_bytes,
-                    self.values,
-                    lease,
-                ));
+                calls.spawn(put_batch(channel.clone(), batch));
             }
-            let Some(puts) = calls.join_next().await else {
+            let Some(rows) = calls.join_next().await else {
                 return Ok(());
             };
-            let puts = puts??;
-            self.rows += puts;
-            bar.inc(puts);
+            let rows = rows??;
+            self.rows += rows;
+            bar.inc(rows);
         }
     }
 }
@@ -165,26 +175,9 @@ pub(super) async fn retry<T, F: Future<Output = Result<tonic::Response<T>, Statu
     }
 }
 
-/// Puts the keys with `numbers` in one transaction, and returns their count.
-async fn put_batch(
-    channel: Channel,
-    numbers: Vec<u64>,
-    value_bytes: usize,
-    values: Values,
-    lease: i64,
-) -> Result<u64, Status> {
-    retry(|| {
-        let mut all = Bytes::from(values.generate(numbers.len() * value_bytes));
-        let put = |number: &u64| PutRequest {
-            lease,
-            ..put_request(key(*number), all.split_to(value_bytes))
-        };
-        let (mut client, txn) = (
-            kv(&channel),
-            txn_request(numbers.iter().map(put).map(Request::RequestPut)),
-        );
-        async move { client.txn(txn).await }
-    })
-    .await?;
-    Ok(numbers.len() as u64)
+/// Sends `puts` in one transaction, and returns their count.
+async fn put_batch(channel: Channel, puts: Vec<PutRequest>) -> Result<u64, Status> {
+    let txn = txn_request(puts.into_iter().map(Request::RequestPut));
+    retry(|| async { kv(&channel).txn(txn.clone()).await }).await?;
+    Ok(txn.success.len() as u64)
 }

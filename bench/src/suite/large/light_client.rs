@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use kelson_proto::etcdserverpb::WatchCreateRequest;
 use kelson_proto::mvccpb::Event;
 use parking_lot::Mutex;
 use prost::Message;
@@ -18,7 +17,7 @@ use super::data::RETRY_PAUSE;
 use crate::client::background::{Background, Stop};
 use crate::client::connection::{self, Channel};
 use crate::workload::calls::{get_request, kv, put};
-use crate::workload::watchers::{Watchers, watch_prefix};
+use crate::workload::watchers::{Watchers, watch_with_previous};
 
 const KEY: &str = "/light";
 /// The pause between two puts, and between two gets. A stall is underestimated by at most this much.
@@ -167,11 +166,7 @@ impl Shared {
 
 /// Watches the key after `revision`, with previous values as kube-apiserver does.
 async fn watch_after(channel: &Channel, revision: i64) -> anyhow::Result<Watchers> {
-    let request = WatchCreateRequest {
-        prev_kv: true,
-        ..watch_prefix(KEY, revision + 1)
-    };
-    Watchers::open(channel, [request]).await
+    Watchers::open(channel, [watch_with_previous(KEY, revision + 1)]).await
 }
 
 /// Repeats `attempt` until it succeeds, and adds the time from `since` to `record`.

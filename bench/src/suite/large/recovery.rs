@@ -25,6 +25,7 @@ use super::target::Target;
 use crate::client::connection::Channel;
 use crate::client::rpc;
 use crate::cluster::server::Server;
+use crate::cluster::volume::VolumeCounter;
 use crate::cluster::{binary, page_cache};
 use crate::workload::calls::{put, timed};
 use crate::workload::values::Values;
@@ -73,7 +74,8 @@ impl Recovery {
         target.empty_page_cache().await?;
         let (meter, command) = (target.meter.clone(), target.member().leave_command());
         let leaving = async { Ok(first_line(&run(&meter, command).await?)) };
-        let row = measured(&meter, Outage::Leave, target.data.index_bytes(), leaving).await;
+        let volume = target.member().count_volume_io()?;
+        let row = measured(&meter, Outage::Leave, target.data.index_bytes(), volume, leaving).await?;
         self.has_left = row.outcome.is_ok();
         Ok(row)
     }
@@ -93,9 +95,9 @@ impl Recovery {
             Err(_) => "etcd is not on PATH, and has not run on the directory",
         };
         target.empty_page_cache().await?;
-        let index_bytes = target.data.index_bytes();
+        let (index_bytes, volume) = (target.data.index_bytes(), target.member().count_volume_io()?);
         let starting = async { target.start_again().await.map(|()| note.to_owned()) };
-        let mut row = measured(&meter, Outage::Adopt, index_bytes, starting).await;
+        let mut row = measured(&meter, Outage::Adopt, index_bytes, volume, starting).await?;
         check_hash(&meter, &target.channel, loaded, &mut row).await;
         Ok(row)
     }
@@ -121,6 +123,7 @@ async fn restore(target: &mut Target, tool: &Path, loaded: (i64, u32)) -> anyhow
     page_cache::evict(&snapshot)?;
 
     let (unstarted, mut restored) = (target.cluster.single_member()?, None);
+    let volume = unstarted.count_volume_io()?;
     let restoring = async {
         let (restore, _) = timed(run(&meter, unstarted.restore_command(tool, &snapshot))).await?;
         let member = restored.insert(unstarted.spawn()?).first_member();
@@ -128,7 +131,14 @@ async fn restore(target: &mut Target, tool: &Path, loaded: (i64, u32)) -> anyhow
         let (start, ()) = timed(wait_until_serving(member)).await?;
         Ok(format!("restore {restore:.1?}; start {start:.1?}"))
     };
-    let mut row = measured(&meter, Outage::Restore, target.data.index_bytes(), restoring).await;
+    let mut row = measured(
+        &meter,
+        Outage::Restore,
+        target.data.index_bytes(),
+        volume,
+        restoring,
+    )
+    .await?;
     if let Some(restored) = &mut restored {
         if row.outcome.is_ok() {
             check_hash(
@@ -164,7 +174,15 @@ async fn export(target: &mut Target) -> anyhow::Result<Row> {
             .with_context(|| format!("the export lacks keys: {line}"))?
             .to_owned())
     };
-    Ok(measured(&meter, Outage::Export, target.data.index_bytes(), exporting).await)
+    let volume = target.member().count_volume_io()?;
+    measured(
+        &meter,
+        Outage::Export,
+        target.data.index_bytes(),
+        volume,
+        exporting,
+    )
+    .await
 }
 
 /// Runs `work`, which adds its processes to `meter` and returns the row's note.
@@ -172,20 +190,22 @@ async fn measured(
     meter: &Meter,
     outage: Outage,
     index_bytes: u64,
+    volume: VolumeCounter,
     work: impl Future<Output = anyhow::Result<String>>,
-) -> Row {
+) -> anyhow::Result<Row> {
     meter.clear();
     let (step, start) = (Step::Recovery(outage), Instant::now());
     let outcome = meter.supervise("measuring", work).await;
-    Row {
+    Ok(Row {
         step,
         time: start.elapsed(),
         member: meter.cost(Role::Member),
+        volume: volume.read()?,
         joiner: None,
         formula_bytes: index_bytes + step.buffer_bytes(),
         waits: None,
         outcome,
-    }
+    })
 }
 
 /// Fails `row` unless the member behind `channel` has the HashKV of the `loaded` one.

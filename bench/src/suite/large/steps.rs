@@ -45,6 +45,19 @@ pub(crate) enum Step {
     Crash,
     /// A step of a recovery, which [`super::recovery`] measures on a member of its own.
     Recovery(Outage),
+    /// A start with an empty page cache and one kind of request, which [`super::cold`] measures on a member
+    /// of its own.
+    Cold(AfterReboot),
+}
+
+/// What a client requests from a member whose machine has just rebooted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AfterReboot {
+    List,
+    Page,
+    Watch,
+    Snapshot,
+    Compact,
 }
 
 /// A command during which a cluster is down.
@@ -57,9 +70,10 @@ pub(crate) enum Outage {
 }
 
 impl Step {
-    /// Every step, in the order of execution. Restarts come last on the first member, because Kelson then
-    /// verifies all rows in the background, which would count toward the bytes that later steps read.
-    pub(crate) const ALL: [Self; 15] = [
+    /// The steps that run by default, in the order of execution. Restarts come last on the first member,
+    /// because Kelson then verifies all rows in the background, which would count toward the bytes that later
+    /// steps read.
+    pub(crate) const DEFAULT: [Self; 15] = [
         Self::Load,
         Self::Hash,
         Self::Snapshot,
@@ -76,6 +90,21 @@ impl Step {
         Self::Recovery(Outage::Leave),
         Self::Recovery(Outage::Adopt),
     ];
+
+    /// The steps after a reboot, in the order of execution. The compaction is last, because it removes the
+    /// watch's events.
+    pub(crate) const COLD: [Self; 5] = [
+        Self::Cold(AfterReboot::List),
+        Self::Cold(AfterReboot::Page),
+        Self::Cold(AfterReboot::Watch),
+        Self::Cold(AfterReboot::Snapshot),
+        Self::Cold(AfterReboot::Compact),
+    ];
+
+    /// Returns every step, in the order of execution.
+    pub(super) fn all() -> impl Iterator<Item = Self> {
+        Self::DEFAULT.into_iter().chain(Self::COLD)
+    }
 
     /// Returns the step's name in `--steps` and in the report.
     pub(crate) fn name(self) -> &'static str {
@@ -95,6 +124,11 @@ impl Step {
             Self::Recovery(Outage::Export) => "export",
             Self::Recovery(Outage::Leave) => "leave",
             Self::Recovery(Outage::Adopt) => "adopt",
+            Self::Cold(AfterReboot::List) => "cold-list",
+            Self::Cold(AfterReboot::Page) => "cold-page",
+            Self::Cold(AfterReboot::Watch) => "cold-watch",
+            Self::Cold(AfterReboot::Snapshot) => "cold-snapshot",
+            Self::Cold(AfterReboot::Compact) => "cold-compact",
         }
     }
 
@@ -160,7 +194,7 @@ impl Step {
                 restart(target, Signal::TERM).await
             }
             Self::Crash => restart(target, Signal::KILL).await,
-            Self::Recovery(_) => anyhow::bail!("{} needs a stopped member", self.name()),
+            Self::Recovery(_) | Self::Cold(_) => anyhow::bail!("{} needs a stopped member", self.name()),
         }
     }
 }
@@ -169,8 +203,13 @@ impl FromStr for Step {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let step = Self::ALL.into_iter().find(|step| step.name() == text);
-        step.ok_or_else(|| format!("the steps are {}", Self::ALL.map(Self::name).join(", ")))
+        let step = Self::all().find(|step| step.name() == text);
+        step.ok_or_else(|| {
+            format!(
+                "the steps are {}",
+                Vec::from_iter(Self::all().map(Self::name)).join(", ")
+            )
+        })
     }
 }
 
@@ -224,7 +263,7 @@ async fn database_size(target: &mut Target) -> anyhow::Result<String> {
 }
 
 /// Receives a snapshot, and discards it. Empty messages count as neither data nor progress.
-async fn snapshot(target: &Target) -> anyhow::Result<String> {
+pub(super) async fn snapshot(target: &Target) -> anyhow::Result<String> {
     let start = Instant::now();
     let mut client = MaintenanceClient::new(target.channel.clone()).max_decoding_message_size(usize::MAX);
     let mut stream = client.snapshot(SnapshotRequest {}).await?.into_inner();
@@ -295,7 +334,7 @@ fn learner_request(keys: u64) -> RangeRequest {
 
 /// Compacts the history before the light client's start, so that its watcher can resume. Returns the rows
 /// removed.
-async fn compact(target: &mut Target, physical: bool) -> anyhow::Result<u64> {
+pub(super) async fn compact(target: &mut Target, physical: bool) -> anyhow::Result<u64> {
     let revision = target.prepared_revision;
     kv(&target.channel)
         .compact(CompactionRequest { revision, physical })

@@ -14,6 +14,7 @@ use crate::client::connection::Channel;
 use crate::client::rpc;
 use crate::cluster::server::Server;
 use crate::cluster::setup::Setup;
+use crate::cluster::volume::VolumeCounter;
 use crate::cluster::{Cluster, page_cache};
 use crate::workload::values::Values;
 
@@ -32,6 +33,8 @@ pub(super) struct Target {
     pub(super) prepared_revision: i64,
     pub(super) cluster: Cluster,
     joiner: Option<Cluster>,
+    /// Counts what the learner's volume has done since its creation.
+    pub(super) joiner_volume: Option<VolumeCounter>,
     directory: PathBuf,
 }
 
@@ -41,10 +44,14 @@ impl Target {
         std::fs::create_dir_all(&plan.directory).with_context(|| plan.directory.display().to_string())?;
         let mut setup = Setup {
             keeps_logs: true,
+            volume: plan.volume,
             ..Setup::of(1)
         };
         let quota_per_key = QUOTA_FACTOR * (plan.value_bytes as u64 + ROW_OVERHEAD_BYTES);
         setup.quota_bytes = setup.quota_bytes.max(plan.keys.saturating_mul(quota_per_key));
+        setup.quota_bytes = setup
+            .quota_bytes
+            .max(plan.cold.bytes.saturating_mul(QUOTA_FACTOR));
         let mut cluster = Cluster::start_with(&plan.server, setup, &plan.directory).await?;
         meter.reset(cluster.first_member().process()?)?;
         Ok(Self {
@@ -54,6 +61,7 @@ impl Target {
             prepared_revision: 0,
             cluster,
             joiner: None,
+            joiner_volume: None,
             directory: plan.directory.clone(),
         })
     }
@@ -116,6 +124,7 @@ impl Target {
         };
         let client = ClusterClient::new(self.channel.clone());
         retry(|| async { client.clone().member_add(request.clone()).await }).await?;
+        self.joiner_volume = Some(unstarted.count_volume_io()?);
         let joiner = self.joiner.insert(unstarted.spawn()?).first_member();
         self.meter.add(Role::Joiner, joiner.process()?);
         Ok(joiner)
@@ -123,6 +132,7 @@ impl Target {
 
     /// Kills the learner, if there is one, and deletes its data.
     pub(super) async fn delete_joiner(&mut self) -> anyhow::Result<()> {
+        self.joiner_volume = None;
         if let Some(mut joiner) = self.joiner.take() {
             joiner.first_member().end(Signal::KILL).await?;
         }

@@ -48,6 +48,12 @@ async fn run_small(
         steps: steps.to_vec(),
         stall: STALL,
         settle: Duration::ZERO,
+        cold: ColdPlan {
+            bytes: 4 << 20,
+            objects: concat!(env!("CARGO_MANIFEST_DIR"), "/data/k8s-history.jsonl.xz").into(),
+            memory_bytes: None,
+        },
+        volume: None,
         directory: directory.path().to_owned(),
     };
     let data_directories = || {
@@ -93,7 +99,7 @@ fn column(rows: &[Vec<String>], index: usize) -> Vec<&str> {
 #[tokio::test]
 async fn every_step_is_measured() {
     let Some(server) = server() else { return };
-    let (result, rows) = run_small(server, &Step::ALL, async |_| ()).await;
+    let (result, rows) = run_small(server, &Step::DEFAULT, async |_| ()).await;
     result.unwrap();
     assert_eq!(
         column(&rows, 0).join(" "),
@@ -107,6 +113,15 @@ async fn every_step_is_measured() {
     );
     let notes = column(&rows, 11);
     assert_eq!([notes[5], notes[8]], ["10 rows", "10 of 1000 keys"]);
+}
+
+#[tokio::test]
+async fn each_cold_step_includes_a_start() {
+    let Some(server) = server() else { return };
+    let (result, rows) = run_small(server, &Step::COLD, async |_| ()).await;
+    result.unwrap();
+    assert_eq!(column(&rows, 0), Step::COLD.map(Step::name));
+    assert!(column(&rows, 11).iter().all(|note| note.starts_with("start ")));
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use super::proxy::Proxy;
 use super::scenario::{Condition, Scenario};
 use super::slow_link;
 use super::target::{Target, connect};
+use crate::cluster::disk_io::DiskIo;
 
 /// A scenario is repeated until it has run this often or for [`REPEAT_TIME`].
 const REPEATS_MAX: usize = 5;
@@ -24,6 +25,14 @@ const SETTLE_WINDOW: Duration = Duration::from_millis(50);
 /// One tick of the kernel's CPU accounting.
 const SETTLED_CPU_MAX: Duration = Duration::from_millis(10);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of a scenario on one server.
+pub(super) struct Measured {
+    /// The median of each of the scenario's times.
+    pub(super) times: Vec<Duration>,
+    /// What the cluster's volumes did in one repeat of the whole scenario, on average.
+    pub(super) volumes: Option<DiskIo>,
+}
 
 /// Waits briefly until `targets` have done the work that the last scenario left, since they share the cores.
 pub(super) async fn settle(targets: &[Target]) {
@@ -40,7 +49,7 @@ pub(super) async fn settle(targets: &[Target]) {
     }
 }
 
-/// Returns the median of each time of `scenario` under `condition`.
+/// Measures `scenario` under `condition`.
 ///
 /// # Errors
 /// If a response is wrong, a request fails, or [`TIMEOUT`] passes. `target` is then in an unknown state.
@@ -49,7 +58,8 @@ pub(super) async fn measure(
     scenario: &Scenario,
     condition: Condition,
     haproxy: &Path,
-) -> anyhow::Result<Vec<Duration>> {
+) -> anyhow::Result<Measured> {
+    let volumes = target.cluster.count_volume_io()?;
     let measured = tokio::time::timeout(TIMEOUT, under_condition(target, scenario, condition, haproxy));
     let runs = measured
         .await
@@ -60,7 +70,10 @@ pub(super) async fn measure(
         // Of two middle times the lower one counts, because noise only adds time.
         times[(times.len() - 1) / 2]
     };
-    Ok((0..scenario.names.len()).map(median_of).collect())
+    Ok(Measured {
+        times: (0..scenario.names.len()).map(median_of).collect(),
+        volumes: volumes.read()?.map(|io| io.per_run(runs.len() as u64)),
+    })
 }
 
 async fn under_condition(

@@ -24,12 +24,15 @@ use anyhow::Context;
 use tokio::time::Instant;
 
 use self::data::Dataset;
+use self::measure::Measured;
 use self::report::Report;
 use self::scenario::Condition;
 use self::selection::Case;
 use self::target::{Fixture, Programs, Target};
 use self::verdict::Times;
 use crate::cluster::binary;
+use crate::cluster::disk_io::DiskIo;
+use crate::cluster::volume::spec::VolumeSpec;
 
 /// Where Debian installs HAProxy. That directory is only on root's `PATH`.
 const DEBIAN_HAPROXY: &str = "/usr/sbin/haproxy";
@@ -44,6 +47,8 @@ pub(crate) struct Plan {
     pub(crate) only: Vec<String>,
     /// Whether to print the labels instead of measuring.
     pub(crate) lists: bool,
+    /// The emulated volume that each member gets, if any.
+    pub(crate) volume: Option<VolumeSpec>,
     /// The directory for the members' data.
     pub(crate) directory: PathBuf,
 }
@@ -66,6 +71,7 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<()> {
     let mut runner = Runner {
         programs: [kelson_programs(plan)?, etcd_programs(plan)?],
         haproxy,
+        volume: plan.volume,
         directory: plan.directory.clone(),
         targets: Vec::new(),
     };
@@ -73,7 +79,7 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<()> {
         "Kelson: {}\netcd: {}\n",
         runner.programs[0].server, runner.programs[1].server
     );
-    let (start, mut report) = (Instant::now(), Report::begin());
+    let (start, mut report) = (Instant::now(), Report::begin(plan.volume));
     for case in &cases {
         runner.run(case, &mut report).await?;
     }
@@ -108,11 +114,17 @@ fn etcd_programs(plan: &Plan) -> anyhow::Result<Programs> {
 }
 
 /// One try of a case: the times or the error of Kelson, and then of etcd.
-struct Try([anyhow::Result<Vec<Duration>>; 2]);
+struct Try([anyhow::Result<Measured>; 2]);
 
 impl Try {
     fn each(&self, step: usize) -> [Option<Duration>; 2] {
-        self.0.each_ref().map(|times| Some(times.as_ref().ok()?[step]))
+        self.0
+            .each_ref()
+            .map(|measured| Some(measured.as_ref().ok()?.times[step]))
+    }
+
+    fn volumes(&self) -> [Option<DiskIo>; 2] {
+        self.0.each_ref().map(|measured| measured.as_ref().ok()?.volumes)
     }
 
     fn times(&self, step: usize) -> Option<Times> {
@@ -133,6 +145,7 @@ struct Runner {
     /// Kelson's programs, and then etcd's.
     programs: [Programs; 2],
     haproxy: PathBuf,
+    volume: Option<VolumeSpec>,
     directory: PathBuf,
     /// A cluster for each of `programs`, or none before the first case and after an error.
     targets: Vec<Target>,
@@ -162,7 +175,7 @@ impl Runner {
                 second.as_ref().and_then(|second| second.times(*step)),
                 factor_max,
             );
-            report.add(label, verdict, times);
+            report.add(label, verdict, times, last.volumes());
         }
         Ok(())
     }
@@ -182,7 +195,7 @@ impl Runner {
         Ok(result)
     }
 
-    async fn measure(&mut self, server: usize, case: &Case<'_>) -> anyhow::Result<Vec<Duration>> {
+    async fn measure(&mut self, server: usize, case: &Case<'_>) -> anyhow::Result<Measured> {
         measure::settle(&self.targets).await;
         measure::measure(
             &mut self.targets[server],
@@ -198,7 +211,8 @@ impl Runner {
         self.targets.clear();
         let data = Rc::new(Dataset::generate(fixture.tables()));
         for programs in &self.programs {
-            let target = Target::start(programs, fixture, Rc::clone(&data), &self.directory).await;
+            let target =
+                Target::start(programs, fixture, Rc::clone(&data), self.volume, &self.directory).await;
             self.targets
                 .push(target.with_context(|| format!("cannot load {}", programs.server))?);
         }

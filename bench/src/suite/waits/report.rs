@@ -5,6 +5,8 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use super::verdict::{Times, Verdict};
+use crate::cluster::disk_io::DiskIo;
+use crate::cluster::volume::spec::VolumeSpec;
 
 /// The rows that have been printed so far.
 pub(super) struct Report {
@@ -17,8 +19,13 @@ pub(super) struct Report {
 
 impl Report {
     /// Prints the head of the table.
-    pub(super) fn begin() -> Self {
-        println!("| row | Kelson | etcd | ratio | verdict |\n|---|--:|--:|--:|---|");
+    pub(super) fn begin(volume: Option<VolumeSpec>) -> Self {
+        let (mut titles, mut alignments) = ("", "");
+        if let Some(volume) = volume {
+            println!("Each member is on {volume}.\n");
+            (titles, alignments) = (" Kelson's volumes | etcd's volumes |", "---|---|");
+        }
+        println!("| row | Kelson | etcd | ratio | verdict |{titles}\n|---|--:|--:|--:|---|{alignments}");
         Self {
             rows: 0,
             no_slower: 0,
@@ -27,10 +34,12 @@ impl Report {
     }
 
     /// Prints a row that both servers have completed.
-    pub(super) fn add(&mut self, label: &str, verdict: Verdict, times: Times) {
+    pub(super) fn add(&mut self, label: &str, verdict: Verdict, times: Times, volumes: [Option<DiskIo>; 2]) {
         let (kelson, etcd) = (shown(times.kelson), shown(times.etcd));
         let ratio = times.kelson.div_duration_f64(times.etcd);
-        println!("| {label} | {kelson} | {etcd} | {ratio:.2}x | {verdict} |");
+        let volumes = volumes.iter().flatten().map(|io| format!(" {io} |"));
+        let volumes = Vec::from_iter(volumes).concat();
+        println!("| {label} | {kelson} | {etcd} | {ratio:.2}x | {verdict} |{volumes}");
         self.rows += 1;
         self.no_slower += usize::from(times.kelson <= times.etcd);
         if verdict == Verdict::Failed {

@@ -11,6 +11,8 @@ use super::data::{BLOBS, CHURN, CONFIG, Dataset, MANIFESTS, NAMES, NODES, PODS, 
 use crate::client::connection::{self, Channel};
 use crate::client::rpc;
 use crate::cluster::Cluster;
+use crate::cluster::setup::Setup;
+use crate::cluster::volume::spec::VolumeSpec;
 use crate::workload::calls::{put, put_all, put_request};
 
 /// A prefix with a single key, which is written once, after all other data.
@@ -79,9 +81,14 @@ impl Target {
         programs: &Programs,
         fixture: Fixture,
         data: Rc<Dataset>,
+        volume: Option<VolumeSpec>,
         directory: &Path,
     ) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&programs.server, fixture.members(), directory).await?;
+        let setup = Setup {
+            volume,
+            ..Setup::of(fixture.members())
+        };
+        let cluster = Cluster::start_with(&programs.server, setup, directory).await?;
         let endpoint = cluster.endpoints().swap_remove(cluster.leader().await?);
         let channel = connect(&endpoint).await?;
         let mut revisions = HashMap::new();
