@@ -121,9 +121,11 @@ impl Places {
                 continue;
             };
             see(response.header.revision, record.at);
-            for Event { kind, kv, .. } in &response.events {
+            for Event { kind, kv, prev_kv } in &response.events {
                 see(kv.mod_revision, record.at);
                 pairs.push((*kind, kv.clone()));
+                // After a compaction, this may be the only evidence of which call made that revision.
+                pairs.extend(prev_kv.clone().map(|pair| (EventKind::Put, pair)));
             }
         }
         self.newest = first_seen

@@ -503,6 +503,22 @@ fn odd_but_right_streams_are_accepted() {
 }
 
 #[test]
+fn the_pair_before_tells_which_unknown_put_took_effect() {
+    for (first, second) in [(1, 2), (2, 1)] {
+        let mut script = Script::default();
+        script.lost(first, put("a", "lost"));
+        script.unknown(second, put("a", "stored"));
+        script.ok(5, 6, put("a", "later"));
+        let stream = script.stream(20);
+        script.watch(20, stream, 100, a_to_c(), 3);
+        script.deliver(21, stream, &a_to_c(), &[3]);
+        script.mark(30, Phase::Healed);
+        let verdict = script.judge(check);
+        assert!(verdict.is_pass(), "{verdict}");
+    }
+}
+
+#[test]
 fn a_client_that_skips_revisions_proves_nothing() {
     let mut script = good();
     script.on_stream(
