@@ -3,10 +3,12 @@
 //! An entry is readable as soon as `append` returns, because it is in the [`cache`]. It counts as stored once
 //! the log thread ([`writer`]) has synced it. One fsync covers all the work that was queued for it (group
 //! commit). [`watermarks`] asserts that the log is purged, checkpointed, applied and committed in order.
-//! [`deleted_files`] decides which missing files the log can do without.
+//! [`deleted_files`] decides which missing files the log can do without. [`unread`] verifies the files
+//! that the startup has not read.
 
 mod cache;
 mod deleted_files;
+mod unread;
 mod watermarks;
 mod writer;
 
@@ -17,7 +19,6 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_storage::error::Fault;
@@ -32,22 +33,19 @@ use tokio::sync::{Notify, oneshot};
 
 use self::cache::LogCache;
 pub(crate) use self::deleted_files::open_without_old_files;
+pub(crate) use self::unread::open_wal;
 pub(crate) use self::watermarks::Watermarks;
 use self::writer::Writer;
 use crate::codec::{decode_vote, encode_vote, entry_of, payload_bytes};
 use crate::health::DiskMonitor;
 use crate::metrics::Metrics;
-use crate::runtime::executor::{Blocked, Executor, Running, Signal, WAL_THREAD};
+use crate::runtime::executor::{Executor, Running, Signal, WAL_THREAD};
 use crate::runtime::fault::FaultSignal;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id, position};
 use crate::vote_state::VoteState;
 
 /// Size limit of one read for replication, in bytes. Source: etcd's raft `MaxSizePerMsg`, 1 MiB.
 const READ_BYTES_MAX: usize = 1024 * 1024;
-
-/// Time after the startup at which the unread segments are verified. Until then, the clients' first lists
-/// need the disk.
-const VERIFY_UNREAD_AFTER: Duration = Duration::from_secs(60);
 
 /// Payload size up to which the leader sends an append to its followers before it wakes its own log thread,
 /// in bytes. Such an append holds few commands, so the other tasks have little to do and the delay is short.
@@ -70,7 +68,7 @@ struct Shared {
     file_bytes: AtomicU64,
     /// Bytes that the WAL's files may take.
     file_bytes_max: AtomicU64,
-    /// The newest entry of the missing files that a checkpoint covers, or 0.
+    /// The newest entry of the missing or corrupt files that a checkpoint covers, or 0.
     deleted_until: AtomicU64,
     queue: Arc<Queue>,
     executor: Executor,
@@ -200,8 +198,8 @@ impl LogStorage {
         self.shared.missing_file()
     }
 
-    /// Returns the index up to which the log should be purged, because [`Self::missing_file`] has found old
-    /// files deleted. Their space is free only once the log has closed them.
+    /// Returns the index up to which the log should be purged, because old files are missing or corrupt.
+    /// The space of a deleted file is free only once the log has closed it.
     pub(crate) fn deleted_until(&self) -> Option<u64> {
         Some(self.shared.deleted_until.load(Ordering::Relaxed)).filter(|index| *index > 0)
     }
@@ -310,26 +308,6 @@ impl LogStorage {
             // The thread may have taken the work already.
             if !queue.waiting.lock().work.is_empty() {
                 queue.ready.notify();
-            }
-        }
-    }
-
-    /// Verifies the segments that the startup has left unread, and stops the member if one is corrupt.
-    pub(crate) async fn verify_unread(self, fault: FaultSignal) {
-        if self.shared.reader.has_unread() {
-            tokio::time::sleep(VERIFY_UNREAD_AFTER).await;
-        }
-        while self.shared.reader.has_unread() {
-            let reader = self.shared.reader.clone();
-            match self
-                .shared
-                .executor
-                .blocking(move || reader.verify_unread())
-                .await
-            {
-                Ok(()) => {}
-                Err(Blocked::Fault(error)) => return fault.raise(error),
-                Err(Blocked::Interrupted(_)) => return,
             }
         }
     }

@@ -69,6 +69,7 @@ use spares::Spares;
 pub use deleted::MissingSegment;
 pub use reader::WalReader;
 pub use salvage::Salvaged;
+pub use unread::BadSegment;
 
 /// Minimum size of a segment, in bytes: enough for its header, its state record and a few groups.
 const SEGMENT_BYTES_MIN: u64 = 4096;

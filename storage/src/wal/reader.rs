@@ -222,7 +222,9 @@ impl WalReader {
         let runs = loop {
             match self.runs(from, to_exclusive, max_bytes) {
                 Ok(runs) => break runs,
-                Err(unread_segment) => self.locate_entries(unread_segment)?,
+                Err(unread) => self
+                    .locate_entries(unread)
+                    .map_err(super::recovery::with_remedy)?,
             }
         };
         let mut entries = Vec::with_capacity(runs.iter().map(|run| run.entries.len()).sum());

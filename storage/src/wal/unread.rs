@@ -24,6 +24,16 @@ pub(super) struct Unread {
     pub(super) next: Header,
 }
 
+/// An unread segment that has failed its verification.
+#[derive(Debug)]
+pub struct BadSegment {
+    /// What is wrong with it.
+    pub fault: Fault,
+    /// The index that a checkpoint must have reached for the member to do without this segment and the older
+    /// ones.
+    pub covered_at: u64,
+}
+
 impl Unread {
     /// Returns estimated locations for the segment's entries, or `None` if the headers do not give their
     /// positions. The estimates divide the segment evenly, so that they add up to its size.
@@ -63,10 +73,16 @@ impl WalReader {
     /// Verifies the newest unread segment, if there is one.
     ///
     /// # Errors
-    /// As for [`WalReader::read`].
-    pub fn verify_unread(&self) -> Result<(), Fault> {
+    /// If that segment is corrupt or cannot be read. It stays unread.
+    pub fn verify_unread(&self) -> Result<(), BadSegment> {
         let newest = self.table.lock().unread.keys().next_back().copied();
-        newest.map_or(Ok(()), |number| self.locate_entries(number))
+        let Some(number) = newest else {
+            return Ok(());
+        };
+        self.locate_entries(number).map_err(|fault| BadSegment {
+            fault,
+            covered_at: self.table.lock().newest_in(number).unwrap_or(0),
+        })
     }
 
     /// Verifies the segment `number` and corrects the locations of its entries, if it is unread.
@@ -80,10 +96,10 @@ impl WalReader {
         // This reference keeps the segment from being recycled.
         let segment = Arc::clone(segment);
         drop(table);
-        let replayed = unread.replay(&segment).map_err(recovery::with_remedy)?;
+        let replayed = unread.replay(&segment)?;
         if !self.table.lock().correct(number, &replayed.table) {
             let what = "the entries do not match the next segment's header";
-            return Err(recovery::with_remedy(Fault::damaged(&segment.path, 0, what)));
+            return Err(Fault::damaged(&segment.path, 0, what));
         }
         Ok(())
     }
@@ -148,9 +164,10 @@ mod tests {
         let is_found = |fault| matches!(fault, Fault::Damaged { path: at, .. } if at == path);
         assert!(is_found(reader.read(0, 100, usize::MAX).unwrap_err()));
         assert_eq!(reader.read(60, 61, usize::MAX).unwrap(), [entry(1, 60, 700)]);
-        assert!(is_found(
-            (0..100).find_map(|_| reader.verify_unread().err()).unwrap()
-        ));
+        let bad = (0..100).find_map(|_| reader.verify_unread().err()).unwrap();
+        assert!(is_found(bad.fault));
+        reader.read(bad.covered_at, 100, usize::MAX).unwrap_err();
+        reader.read(bad.covered_at + 1, 100, usize::MAX).unwrap();
     }
 
     #[test]

@@ -48,7 +48,7 @@ use crate::codec::{decode_membership, payload_bytes};
 use crate::config::{NodeConfig, RecoveryRevision};
 use crate::environment::Environment;
 use crate::error::replacement_steps;
-use crate::log::open_without_old_files;
+use crate::log::{open_wal, open_without_old_files};
 use crate::network::transport::Listener;
 use crate::runtime::executor::Blocked;
 use crate::type_config::{Entry, Membership, PeerNode, log_id};
@@ -197,7 +197,7 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
     if has_log {
         full_disk::delete_spares(&*disk, &log_directory)?;
     }
-    let open_log = || Wal::open_growing(disk.clone(), options.clone(), !has_log);
+    let open_log = || open_wal(disk.clone(), options.clone(), !has_log);
     let began = Instant::now();
     // An existing log is read concurrently. A new log is created only once the database has been accepted, or
     // the next startup would no longer notice that the log was missing.
