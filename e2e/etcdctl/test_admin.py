@@ -188,11 +188,11 @@ TABLE = r"""
 """
 # It runs once, because etcd takes seconds to return from a downgrade.
 END = """
-? downgrade validate {version}
+? downgrade validate 3.6
 - downgrade validate 1.0
 - downgrade enable nonsense
-+ downgrade enable {version}
-- downgrade enable {version}
++ downgrade enable 3.6
+- downgrade enable 3.6
 = endpoint status
 + downgrade cancel
 """
@@ -239,7 +239,6 @@ class Run:
         first, second, down = identities
         self.words = {"client1": first.client_url, "peer1": first.peer_url, "client2": second.client_url, "peer2": second.peer_url}
         self.words |= {"down": down.client_url, "root": "--user root:r00t:with:colons", "binary": "b\udcff"}
-        self.words |= {"version": "3.6" if server == program("etcd") else "0.3"}
         self.words |= {"name2": "m2", "latest": "latest"}
         self.variables = {"ETCDCTL_ENDPOINTS": first.client_address, "ETCDCTL_COMMAND_TIMEOUT": "1m", "ETCDCTL_DIAL_TIMEOUT": "1m"}
         self.ids: dict[str, int] = {}
