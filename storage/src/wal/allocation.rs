@@ -45,17 +45,28 @@ pub(super) struct Allocation {
 }
 
 impl Allocation {
-    /// Begins to [`allocate`] a file, and to zero-fill it if `fills` is set. Returns `None` if no thread can
-    /// be started.
-    pub(super) fn start(disk: Arc<dyn Disk>, path: PathBuf, bytes: u64, fills: bool) -> Option<Self> {
+    /// Begins to [`allocate`] a file. With a `ready_path`, the thread also zero-fills the file, and then
+    /// gives it that name. Returns `None` if no thread can be started.
+    pub(super) fn start(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        bytes: u64,
+        ready_path: Option<PathBuf>,
+    ) -> Option<Self> {
         let (sender, receiver) = mpsc::channel();
-        let fills = fills.then_some(sender);
+        let run = move || {
+            let spare = allocate(&*disk, path, bytes)?;
+            match ready_path {
+                Some(ready_path) => fill(&*disk, spare, ready_path, &receiver),
+                None => Ok(Unfilled { spare, filled: 0 }),
+            }
+        };
         let thread = std::thread::Builder::new()
             .name("kelson-allocate".to_owned())
-            .spawn(move || fill(&*disk, allocate(&*disk, path, bytes)?, &receiver));
+            .spawn(run);
         Some(Self {
             thread: Some(thread.ok()?),
-            fills,
+            fills: Some(sender),
             bytes,
         })
     }
@@ -93,7 +104,12 @@ impl Drop for Allocation {
     clippy::disallowed_methods,
     reason = "the time decides only the pauses, and a simulation has no such thread"
 )]
-fn fill(disk: &dyn Disk, spare: Spare, fills: &Receiver<()>) -> Result<Unfilled, Fault> {
+fn fill(
+    disk: &dyn Disk,
+    mut spare: Spare,
+    ready_path: PathBuf,
+    fills: &Receiver<()>,
+) -> Result<Unfilled, Fault> {
     let (mut filled, mut continues) = (0, fills.try_recv() == Err(TryRecvError::Empty));
     while continues && filled < spare.bytes {
         let (began, to) = (Instant::now(), spare.bytes.min(filled + FILL_STEP_BYTES));
@@ -104,7 +120,24 @@ fn fill(disk: &dyn Disk, spare: Spare, fills: &Receiver<()>) -> Result<Unfilled,
         filled = to;
         continues = fills.recv_timeout(began.elapsed() * FILL_PAUSE_FACTOR) == Err(RecvTimeoutError::Timeout);
     }
+    if filled == spare.bytes {
+        make_ready(disk, &mut spare, ready_path)?;
+    }
     Ok(Unfilled { spare, filled })
+}
+
+/// Durably renames a zero-filled `spare` to `path`, under which it outlasts a restart. Returns `false` if
+/// something else has deleted the file.
+pub(super) fn make_ready(disk: &dyn Disk, spare: &mut Spare, path: PathBuf) -> Result<bool, Fault> {
+    match disk.rename(&spare.path, &path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        renamed => renamed.map_err(|error| Fault::io("rename", &spare.path, error))?,
+    }
+    spare.path = path;
+    let directory = spare.path.parent().expect("a spare is in the log's directory");
+    disk.sync_directory(directory)
+        .map_err(|error| Fault::io("sync", directory, error))?;
+    Ok(true)
 }
 
 /// Writes zeros from `from` to `to` and makes them durable.
@@ -250,6 +283,8 @@ mod tests {
                 disk.disk.bytes_written() - before,
                 u64::from(is_filled) * SEGMENT_BYTES
             );
+            let ready = usize::from(is_filled);
+            assert_eq!((wal.spare_segments(), spare_files(&disk)), (ready, ready));
         }
     }
 

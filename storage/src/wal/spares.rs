@@ -370,16 +370,10 @@ impl Spares {
             return Ok(());
         }
         let path = self.new_path();
-        match self.disk.rename(&spare.path, &path) {
-            // Something else has deleted the file, and a later step makes another.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            renamed => renamed.map_err(|error| Fault::io("rename", &spare.path, error))?,
+        // If something else has deleted the file, a later step makes another.
+        if allocation::make_ready(&*self.disk, &mut spare, path)? {
+            self.ready.push(spare);
         }
-        self.disk
-            .sync_directory(&self.directory)
-            .map_err(|error| Fault::io("sync", &self.directory, error))?;
-        spare.path = path;
-        self.ready.push(spare);
         Ok(())
     }
 
@@ -409,7 +403,10 @@ impl Spares {
         let unfilled = self.unless_full(allocated)?;
         // A cleanup may have deleted the file during a slow allocation.
         let exists = |Unfilled { spare, .. }: &Unfilled| !spare.file.is_missing_from(&spare.path);
-        self.unfilled.extend(unfilled.filter(exists));
+        match unfilled.filter(exists) {
+            Some(Unfilled { spare, filled }) if filled == spare.bytes => self.ready.push(spare),
+            unfilled => self.unfilled.extend(unfilled),
+        }
         Ok(())
     }
 
@@ -426,8 +423,8 @@ impl Spares {
         }
         let (path, bytes) = (self.unfinished_path(), self.segment_bytes);
         if self.allocates_in_background {
-            let fills = self.write_bytes <= SMALL_WRITE_BYTES_MAX;
-            self.allocation = Allocation::start(Arc::clone(&self.disk), path.clone(), bytes, fills);
+            let ready_path = (self.write_bytes <= SMALL_WRITE_BYTES_MAX).then(|| self.new_path());
+            self.allocation = Allocation::start(Arc::clone(&self.disk), path.clone(), bytes, ready_path);
         }
         if self.is_allocating() {
             return Ok(());
