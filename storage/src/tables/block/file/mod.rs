@@ -245,7 +245,11 @@ impl BlockFile {
 
     /// Starts to read the file into the page cache, if it fits.
     pub(in crate::tables) fn warm(&self) -> Option<WarmingThread> {
-        self.warming.start(self.disk_file())
+        let groups = 0..groups_for(self.length() / BLOCK_BYTES as u64);
+        let checksum_pages = groups
+            .map(group_offset)
+            .map(|at| at..at + checksums::PAGE_BYTES as u64);
+        self.warming.start(self.disk_file(), checksum_pages.collect())
     }
 
     /// Returns the file's path.

@@ -68,6 +68,8 @@ struct Pass {
     room_bytes: u64,
     /// The operations of the next turn.
     operations: u64,
+    /// Pages that are read before those of any lookup.
+    first: Vec<Range<u64>>,
     buffer: Vec<u8>,
 }
 
@@ -87,9 +89,14 @@ impl Warming {
         })
     }
 
-    /// Starts a pass over `file`, if the file fits into the page cache.
-    pub(in crate::tables) fn start(self: &Arc<Self>, file: Arc<dyn DiskFile>) -> Option<WarmingThread> {
-        self.begin(&*file)?;
+    /// Starts a pass over `file`, if the file fits into the page cache. It begins with the pages `first`,
+    /// which readers would otherwise fetch one at a time, and each behind a whole turn.
+    pub(in crate::tables) fn start(
+        self: &Arc<Self>,
+        file: Arc<dyn DiskFile>,
+        first: Vec<Range<u64>>,
+    ) -> Option<WarmingThread> {
+        self.begin(&*file, first)?;
         let warming = Arc::clone(self);
         let thread = std::thread::Builder::new().name("kelson-warm".to_owned());
         Some(WarmingThread {
@@ -99,7 +106,7 @@ impl Warming {
         })
     }
 
-    fn begin(&self, file: &dyn DiskFile) -> Option<()> {
+    fn begin(&self, file: &dyn DiskFile, first: Vec<Range<u64>>) -> Option<()> {
         let data_bytes = file.disk_bytes().filter(|bytes| *bytes >= FILE_BYTES_MIN)?;
         // An eighth is left for the member's growth and for its other files.
         let room_bytes = file.cache_room_bytes()? / 8 * 7;
@@ -112,6 +119,7 @@ impl Warming {
             end: file.length().ok()?,
             room_bytes,
             operations: OPERATIONS_MIN,
+            first,
             buffer: vec![0; CHUNK_BYTES as usize],
         });
         self.is_active.store(true, Ordering::Relaxed);
@@ -178,7 +186,7 @@ impl Pass {
         // The lookup's reads begin at the end of the file, which the pass reaches last.
         let mut operations = chunks;
         while operations < self.operations
-            && let Some(last) = wanted.pop()
+            && let Some(last) = self.first.pop().or_else(|| wanted.pop())
         {
             let start = last.start.max(last.end.saturating_sub(CHUNK_BYTES));
             wanted.extend((last.start < start).then_some(last.start..start));

@@ -84,7 +84,7 @@ impl DiskFile for Recorder {
 
 fn pass_over(file: &Recorder) {
     let warming = Warming::new();
-    warming.begin(file).unwrap();
+    warming.begin(file, Vec::new()).unwrap();
     warming.run(file);
 }
 
@@ -110,10 +110,23 @@ fn a_pass_reads_all_data_in_chunks_and_skips_holes_and_errors() {
 }
 
 #[test]
+fn the_first_pages_precede_those_of_a_lookup() {
+    let (file, warming) = (Recorder::new(Some(0..1024 * MIB), u64::MAX), Warming::new());
+    let first = 900 * MIB..900 * MIB + 4096;
+    warming.begin(&file, vec![first.clone()]).unwrap();
+    warming.announce(&file, pages(100, 800 * MIB));
+    let announced = file.announced.lock();
+    assert_eq!(
+        announced.iter().find(|read| read.end - read.start == 4096),
+        Some(&first)
+    );
+}
+
+#[test]
 fn only_a_file_that_fits_into_memory_gets_a_pass() {
     let has_pass = |room| {
         Warming::new()
-            .begin(&Recorder::new(Some(0..70 * MIB), room))
+            .begin(&Recorder::new(Some(0..70 * MIB), room), Vec::new())
             .is_some()
     };
     assert!(has_pass(80 * MIB));
@@ -130,7 +143,7 @@ fn the_holes_within_chunks_count_towards_the_memory() {
 #[test]
 fn a_large_lookup_gets_its_pages_without_filling_the_queue_and_advances_the_pass() {
     let (file, warming) = (Recorder::new(Some(0..1024 * MIB), u64::MAX), Warming::new());
-    warming.begin(&file).unwrap();
+    warming.begin(&file, Vec::new()).unwrap();
     let mut wanted = pages(1000, 1000 * MIB);
     wanted.push(1010 * MIB..1020 * MIB);
     warming.announce(&file, wanted.clone());
@@ -148,7 +161,7 @@ fn a_small_lookup_and_one_without_a_pass_read_only_their_own_pages() {
     for (count, has_pass) in [(SMALL_LOOKUP_READS_MAX as u64, true), (1000, false)] {
         let (file, warming) = (Recorder::new(Some(0..1024 * MIB), u64::MAX), Warming::new());
         if has_pass {
-            warming.begin(&file).unwrap();
+            warming.begin(&file, Vec::new()).unwrap();
         }
         warming.announce(&file, pages(count, 1000 * MIB));
         assert_eq!(*file.announced.lock(), pages(count, 1000 * MIB));
@@ -160,7 +173,7 @@ fn lookups_get_their_pages_while_the_pass_is_stopped_and_the_file_is_released() 
     for _ in 0..20 {
         let file = Arc::new(Recorder::new(Some(0..64 * MIB), u64::MAX));
         let warming = Warming::new();
-        let thread = warming.start(file.clone()).unwrap();
+        let thread = warming.start(file.clone(), Vec::new()).unwrap();
         std::thread::scope(|scope| {
             for _ in 0..3 {
                 scope.spawn(|| warming.announce(&*file, pages(64, 64 * MIB)));
