@@ -9,10 +9,6 @@ use futures::stream::BoxStream;
 
 /// Files whose names are relative to the archive's URL. A file appears whole or not at all, and an operation
 /// that has failed may still have taken effect. No error has credentials in it.
-#[cfg_attr(
-    not(feature = "testing"),
-    expect(unreachable_pub, reason = "the simulation implements it")
-)]
 pub trait Bucket: Send + Sync + 'static {
     /// Returns the name and size of each file in the directory `directory` and below, in any order. Empty:
     /// all files.
