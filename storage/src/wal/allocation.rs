@@ -268,7 +268,7 @@ mod tests {
             let mut options = options(Path::new(DIRECTORY));
             options.segment_bytes = SEGMENT_BYTES;
             disk.create_directory(&options.directory).unwrap();
-            let (mut wal, _) = Wal::open(disk.clone(), options, true).unwrap();
+            let (mut wal, _) = Wal::open(disk.clone(), options.clone(), true).unwrap();
             wal.allocate_in_background();
             let gate = disk.gate.lock();
             append(&mut wal, 1, 0..1, entry_bytes);
@@ -284,7 +284,10 @@ mod tests {
                 u64::from(is_filled) * SEGMENT_BYTES
             );
             let ready = usize::from(is_filled);
-            assert_eq!((wal.spare_segments(), spare_files(&disk)), (ready, ready));
+            assert_eq!(wal.spare_segments(), ready);
+            drop(wal);
+            let (wal, _) = Wal::open(disk, options, false).unwrap();
+            assert_eq!(wal.spare_segments(), ready, "after a restart");
         }
     }
 
