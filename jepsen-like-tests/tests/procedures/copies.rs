@@ -133,6 +133,26 @@ async fn with_the_newest_copy_last() {
 }
 
 #[tokio::test]
+async fn with_the_newest_copy_slowest_to_campaign() {
+    for seed in seeds() {
+        let mut drill = Drill::start(seed, &[]).await;
+        let copies = take_copies(&mut drill).await;
+        let [oldest, middle, newest] = copies.members;
+        restore(&mut drill, &copies, &ALL).await;
+        let (flag, revision) = (new_token(&mut drill), new_revision());
+        (drill.cluster).set_flags(newest, &[&flag, &revision, "--election-timeout=4000"]);
+        drill.spawn(newest);
+        drill.wait_for_log(newest, "waiting to resume from a copy").await;
+        for member in [oldest, middle] {
+            drill.cluster.set_flags(member, &[&flag, &revision]);
+            drill.spawn(member);
+        }
+        drill.write_through_all(&ALL).await;
+        drill.finish().await;
+    }
+}
+
+#[tokio::test]
 async fn twice_and_with_one_member_forgotten() {
     for seed in seeds() {
         let mut drill = Drill::start(seed, &[]).await;

@@ -484,6 +484,9 @@ pub struct IncarnationReport {
     /// the sender's store holds the receiver's name, so the receiver has run
     #[prost(bool, tag = "5")]
     pub receiver_published: bool,
+    /// where the sender's log ended at startup, if that was the position of a raised copy
+    #[prost(message, optional, tag = "26")]
+    pub raised: ::core::option::Option<LogId>,
     /// For display only, and set only in the response of the periodic exchange.
     ///
     /// the sender's version of Kelson

@@ -157,6 +157,7 @@ fn the_handshake_and_the_reports_keep_their_bytes() {
             admitted: true,
             sightings: sightings(),
             receiver_published: true,
+            raised: None,
             release: "0.10.0".into(),
             applied: 7,
             health: health(),

@@ -86,7 +86,7 @@ pub(super) fn is_void(sighting: &peer::Sighting, report: &peer::IncarnationRepor
 /// 0 stands for a vote rather than an entry, and is ignored.
 pub(super) fn log_of(report: &peer::IncarnationReport) -> LogPosition {
     let starts = report.own.iter().map(|own| own.start);
-    let positions = starts.chain([report.progress]).map(progress_of);
+    let positions = starts.chain([report.progress, report.raised]).map(progress_of);
     positions.filter(|at| at.index > 0).max().unwrap_or(NO_PROGRESS)
 }
 

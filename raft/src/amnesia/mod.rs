@@ -158,6 +158,8 @@ pub(crate) struct GuardParts {
     pub(crate) progress: Box<dyn Fn() -> LogPosition + Send + Sync>,
     /// The end of the log, if this member was restored and has not voted since.
     pub(crate) restored: Option<LogPosition>,
+    /// Where the raise of the revision has moved the log, if the log has not grown since.
+    pub(crate) raised: Option<LogPosition>,
     /// The term of the copy's vote, if this start has found the directory restored. The number before
     /// `incarnation` is then unused.
     pub(crate) term_before_restore: Option<u64>,
@@ -258,13 +260,14 @@ impl AmnesiaGuard {
     ///
     /// This member must leave the election to that voter. If this member won, the voter would have committed
     /// entries that its leader lacks, and would stop. The question only arises while this member's log, which
-    /// ends at `last_log`, has not grown since the restore.
+    /// ends at `last_log`, has not grown since the restore. A raised copy does not wait for one that is not
+    /// raised, because that one cannot win its vote.
     pub(crate) fn newer_copy(
         &self,
         last_log: LogPosition,
         mut voters: impl Iterator<Item = u64>,
     ) -> Option<u64> {
-        let own = self.parts.restored.filter(|copy| *copy >= last_log)?;
+        let own = self.parts.copy_end().filter(|copy| *copy >= last_log)?;
         let records = self.records.lock();
         voters.find(|voter| records.logs.get(voter) > Some(&own))
     }
@@ -316,12 +319,18 @@ impl AmnesiaGuard {
         peer::IncarnationReport {
             progress: progress_message((self.parts.progress)()),
             admitted: self.is_admitted(),
+            raised: self.parts.raised.and_then(progress_message),
             ..peer::IncarnationReport::default()
         }
     }
 }
 
 impl GuardParts {
+    /// Returns the log position with which a restored member enters its first election.
+    fn copy_end(&self) -> Option<LogPosition> {
+        self.raised.or(self.restored)
+    }
+
     fn file(&self) -> IncarnationFile {
         IncarnationFile::of(self.disk.clone(), &self.data_dir)
     }

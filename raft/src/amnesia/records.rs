@@ -91,7 +91,7 @@ impl AmnesiaGuard {
         });
 
         let mut records = self.records.lock();
-        if self.parts.restored.is_some() && records.logs.len() < SIGHTINGS_MAX {
+        if self.parts.copy_end().is_some() && records.logs.len() < SIGHTINGS_MAX {
             let log = records.logs.entry(peer).or_default();
             *log = log_of(report).max(*log);
         }

@@ -69,6 +69,7 @@ fn start_on(
         incarnation,
         progress: Box::new(move || *shared.lock()),
         restored,
+        raised: None,
         term_before_restore: None,
         store: Box::new(NoState),
         joined: false,
@@ -183,6 +184,23 @@ async fn a_restored_member_leaves_the_election_to_a_connected_voter_with_a_newer
 
     older.hears(&newer).await.unwrap();
     assert_eq!(older.guard.newer_copy(at(1 << 20, 6), 1..=3), None);
+}
+
+#[tokio::test]
+async fn a_raised_copy_leaves_the_election_only_to_a_newer_copy_that_is_raised_too() {
+    let position = |end| restore::raised_position(end, 900);
+    let raise = |id, end| {
+        let mut member = restore(id, 2, end);
+        member.guard.parts.raised = Some(position(end));
+        member
+    };
+    let (older, newer, newest) = (raise(1, at(2, 5)), raise(2, at(2, 9)), restore(3, 2, at(3, 12)));
+    for (member, peer) in [(&older, &newer), (&newer, &older), (&newer, &newest)] {
+        member.hears(peer).await.unwrap();
+    }
+    assert_eq!(older.guard.newer_copy(position(at(2, 5)), 1..=3), Some(2));
+    assert_eq!(newer.guard.newer_copy(position(at(2, 9)), 1..=3), None);
+    assert_eq!(older.guard.newer_copy(at(1 << 21, 7), 1..=3), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,7 +91,9 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
     let incarnation = recovered.incarnation + 1 + u64::from(term_before_restore.is_some());
     let log = start_log(&base, wal, &recovered, incarnation).await?;
     let restored = is_restored.then(|| end_before_raise.or(recovered.last).unwrap_or_default());
-    let amnesia = open_amnesia_guard(&base, &log, store.reader(), restored, term_before_restore).await?;
+    let raised = end_before_raise.and(recovered.last);
+    let amnesia =
+        open_amnesia_guard(&base, &log, store.reader(), restored, raised, term_before_restore).await?;
     let replay = Replay::announce(&recovered, &store);
     let (state, state_machine) = start_state_machine(&base, &log, store)?;
     if let Some(replay) = replay {

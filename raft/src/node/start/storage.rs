@@ -109,6 +109,7 @@ pub(super) async fn open_amnesia_guard(
     log: &LogLayer,
     reader: StoreReader,
     restored: Option<LogPosition>,
+    raised: Option<LogPosition>,
     term_before_restore: Option<u64>,
 ) -> Result<Arc<AmnesiaGuard>, Fault> {
     let Base {
@@ -120,6 +121,7 @@ pub(super) async fn open_amnesia_guard(
         disk: environment.disk.clone(),
         data_dir: config.data_dir.clone(),
         restored,
+        raised,
         term_before_restore,
         incarnation,
         progress: Box::new(move || log.progress()),
