@@ -32,11 +32,15 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-go@v6
-        with: {go-version: stable, cache: false}
+        with: {go-version-file: e2e/go.mod, cache: false}
+      - uses: actions/setup-python@v6
+        with: {python-version-file: .python-version}
+      - uses: actions/setup-node@v6
+        with: {node-version: 26}
       - uses: mamba-org/setup-micromamba@v3
-      - run: rustup update stable && rustup default stable
+      - run: rustup default 1.100
       # The tests need root for network namespaces and loop devices.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" "KELSON_ADVISORIES=$ADVISORIES" .ci/run "$PART"
+      - run: sudo env "CI=$CI" "PATH=$PATH" "HOME=$HOME" "KELSON_ADVISORIES=$ADVISORIES" .ci/run "$PART"
 
   # macOS is for development, so this job runs the README's commands and none of the suites that need Linux.
   macos:
@@ -46,7 +50,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: rustup update stable && rustup default stable
+      - run: rustup default 1.100
       - run: cargo run --locked -- --version
       - run: cargo test --locked --no-fail-fast
       - run: cargo test-all --locked --no-fail-fast
@@ -62,7 +66,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: actions/setup-go@v6
-        with: {go-version: stable, cache: false}
+        with: {go-version-file: e2e/go.mod, cache: false}
       - uses: azure/setup-helm@v5
       - name: Check the tag and the settings
         run: |
@@ -72,7 +76,7 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
-          rustup update stable && rustup default stable
+          rustup default 1.100
           rustup component add llvm-tools
           rustup target add aarch64-unknown-linux-gnu
       - run: cargo xtask dist --arch amd64 --arch arm64 --etcd-tools required

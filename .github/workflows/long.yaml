@@ -68,12 +68,16 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-go@v6
-        with: {go-version: stable, cache: false}
+        with: {go-version-file: e2e/go.mod, cache: false}
+      - uses: actions/setup-python@v6
+        with: {python-version-file: .python-version}
+      - uses: actions/setup-node@v6
+        with: {node-version: 26}
       - uses: mamba-org/setup-micromamba@v3
       - name: Install the tools
         run: |
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring dnsmasq-base faketime haproxy nftables openssh-server python3-venv strace valgrind
-          rustup update stable && rustup default stable
+          rustup default 1.100
       # Many steps need root for network namespaces and loop devices.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask long --only "$STEP"

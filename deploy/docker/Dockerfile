@@ -2,7 +2,7 @@
 #
 # A replacement for etcd's image; see docs/install.md. `cargo xtask dist` builds the same layout without Docker.
 
-FROM rust:1-alpine AS build
+FROM rust:1.100-alpine AS build
 # The C compiler and make for aws-lc and jemalloc, and the static C library.
 RUN apk add --no-cache build-base linux-headers
 WORKDIR /src

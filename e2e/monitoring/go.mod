@@ -1,6 +1,6 @@
 module kelson/mixin
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/google/go-jsonnet v0.22.0

@@ -282,7 +282,7 @@ pub const MARKS: &[(&str, &str)] = &[
 #[macro_export]
 macro_rules! cover {
     ($name:literal) => {
-        $crate::instrument::coverage::hit(const { $crate::instrument::coverage::place_of($name) });
+        $crate::instrument::coverage::hit(const { $crate::instrument::coverage::place_of($name) })
     };
 }
 
@@ -299,7 +299,7 @@ macro_rules! cover {
 #[macro_export]
 macro_rules! reached {
     ($name:literal) => {
-        $crate::cover!($name);
+        $crate::cover!($name)
     };
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redb::{OwnedRange, ReadOnlyTable, ReadableDatabase, TableError};
+use redb::{OwnedRange, ReadOnlyTable, ReadableDatabase, ReadableTable, TableError};
 
 use super::block::file::BlockFile;
 use super::codec::Decoder;
@@ -161,7 +161,7 @@ impl ReadTxn {
             return Ok(revisions.len());
         };
         let [first, last] = [first, last].map(|revision| overflow::key(&revision.to_bytes(), 0));
-        let between = pieces.range::<&[u8; overflow::KEY_BYTES]>(&first..=&last);
+        let between = pieces.range(&first..=&last);
         let any = between.and_then(|mut between| between.next().transpose());
         if any.map_err(|error| fault(&self.file, error))?.is_none() {
             return Ok(revisions.len());
@@ -216,7 +216,7 @@ impl ReadTxn {
                 let range = overflow::key(key, 0)..overflow::key(key, row.pieces());
                 if let Some(pieces) = &self.pieces {
                     let found = pieces
-                        .range::<&[u8; overflow::KEY_BYTES]>(&range.start..&range.end)
+                        .range(&range.start..&range.end)
                         .map_err(|error| fault(&self.file, error))?;
                     for (number, found) in (0..).zip(found) {
                         let (_, content) = found.map_err(|error| fault(&self.file, error))?;
@@ -268,10 +268,7 @@ impl ReadTxn {
         }
         let mut scan = || -> Result<(), redb::StorageError> {
             let rest = (rest.as_ref(), Bound::Unbounded);
-            for entry in self
-                .revisions
-                .range_owned::<&[u8; Revision::ENCODED_BYTES]>(rest)?
-            {
+            for entry in self.revisions.range_owned(rest)? {
                 let (key, value) = entry?;
                 if visit(Revision::from_bytes(*key.value()), value.value()).is_break() {
                     break;
@@ -294,7 +291,7 @@ impl ReadTxn {
     pub(super) fn leases_in(self: &Arc<Self>, ids: RangeInclusive<i64>) -> Result<Leases, Fault> {
         let range = self
             .leases
-            .range_owned::<i64>(ids)
+            .range_owned(ids)
             .map_err(|error| fault(&self.file, error))?;
         Ok(Leases {
             tables: self.clone(),
@@ -369,9 +366,7 @@ impl Rows {
             Some(range) => range,
             unopened @ None => {
                 let rest = (self.rest.as_ref(), Bound::Unbounded);
-                let range = tables
-                    .revisions
-                    .range_owned::<&[u8; Revision::ENCODED_BYTES]>(rest);
+                let range = tables.revisions.range_owned(rest);
                 unopened.insert(range.map_err(|error| fault(&tables.file, error))?)
             }
         };

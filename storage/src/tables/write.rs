@@ -192,7 +192,7 @@ fn delete_rows(
         }
         let keys: Vec<_> = run.iter().map(|revision| revision.to_bytes()).collect();
         let mut wanted = keys.iter().peekable();
-        table.retain_in::<&RowKey, _>(&keys[0]..=&keys[keys.len() - 1], |key, value| {
+        table.retain_in(&keys[0]..=&keys[keys.len() - 1], |key, value| {
             while wanted.next_if(|wanted| *wanted < key).is_some() {}
             let is_kept = wanted.next_if_eq(&key).is_none();
             if !is_kept {
@@ -207,7 +207,7 @@ fn delete_rows(
             break;
         }
         let all = overflow::key(&key, 0)..=overflow::key(&key, u32::MAX);
-        pieces.retain_in::<&[u8; overflow::KEY_BYTES], _>(all.start()..=all.end(), |_, _| false)?;
+        pieces.retain_in(all.start()..=all.end(), |_, _| false)?;
     }
     Ok(())
 }
@@ -227,7 +227,7 @@ fn run_length(table: &RevisionTable<'_>, deletes: &[Revision]) -> Result<usize, 
         }
         let rows = match &mut rows {
             Some(rows) => rows,
-            unopened @ None => unopened.insert(table.range::<&RowKey>(&one.to_bytes()..)?),
+            unopened @ None => unopened.insert(table.range(&one.to_bytes()..)?),
         };
         let mut gap_bytes = 0;
         for row in rows {

@@ -243,7 +243,7 @@ impl Sampler {
         };
         let next = |packed: u64| Some(second | count(packed).min(0xffff_ffff));
         let before = slot
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, next)
             .unwrap_or_default();
         let seen = u32::try_from(count(before)).unwrap_or(u32::MAX);
         seen <= SAMPLE_FIRST || (seen - SAMPLE_FIRST).is_multiple_of(SAMPLE_EVERY)

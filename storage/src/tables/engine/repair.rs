@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use redb::{Builder, StorageBackend};
+use redb::{BackendError, Builder, StorageBackend};
 
 use super::format::{SLOT_BYTES, SLOTS_AT};
 use crate::error::Fault;
@@ -133,11 +133,11 @@ struct Trial {
 }
 
 impl StorageBackend for Trial {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.blocks.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let rest = usize::try_from(offset).ok().and_then(|at| self.header.get(at..));
         match rest.and_then(|rest| rest.get(..out.len())) {
             Some(part) => out.copy_from_slice(part),
@@ -146,18 +146,18 @@ impl StorageBackend for Trial {
         Ok(())
     }
 
-    fn set_len(&self, _: u64) -> io::Result<()> {
+    fn set_len(&self, _: u64) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
+    fn write(&self, _: u64, _: &[u8]) -> Result<(), BackendError> {
         if self.progress.is_in_last_pass.load(Ordering::Relaxed) {
             self.progress.is_verified.store(true, Ordering::Relaxed);
-            return Err(io::Error::other("the trial has ended"));
+            return Err(io::Error::other("the trial has ended").into());
         }
         Ok(())
     }

@@ -28,7 +28,9 @@ pub(super) fn build(
     user: User,
     connector: Connector,
 ) -> Result<GoogleCloudStorage, String> {
+    // A batch of deletions would go through the JSON API, which not every endpoint serves.
     let mut builder = GoogleCloudStorageBuilder::new()
+        .with_disable_bulk_delete(true)
         .with_bucket_name(bucket)
         .with_retry(retries(user));
     let mut endpoint = endpoint_of(variables, "GOOGLE_BASE_URL")?.map(str::to_owned);

@@ -26,6 +26,7 @@
 //! checksums and leaves bytes 32..64 unused. It does not protect the first 64 bytes, which select the current
 //! slot and give the file length. `head.rs` keeps the copy.
 
+mod backend;
 mod head;
 mod scattered;
 
@@ -37,8 +38,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use redb::StorageBackend;
 
+pub(in crate::tables) use self::backend::Backend;
 pub(in crate::tables) use self::head::Head;
 use self::head::HeaderCopy;
 use super::checksums::{self, Checksums, Group};
@@ -648,56 +649,6 @@ fn parts(blocks: &BlockSet) -> Vec<Range<u64>> {
         }
     }
     parts
-}
-
-/// redb's handle of a [`BlockFile`]. [`crate::tables::Tables`] keeps another one, from which it reads the
-/// cause of a failure.
-#[derive(Debug)]
-pub(in crate::tables) struct Backend(pub(in crate::tables) Arc<BlockFile>);
-
-impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.0.length())
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.check()?;
-        let end = offset + out.len() as u64;
-        if end <= BLOCK_BYTES as u64 {
-            self.0.read_header(offset, out)
-        } else if self.0.covers_blocks(offset, out.len()) {
-            self.0.read_blocks(offset / BLOCK_BYTES as u64, out)
-        } else {
-            // An intact block refers to a page beyond the end, so the file was truncated.
-            Err(self
-                .0
-                .damaged(block_offset(offset / BLOCK_BYTES as u64), "a page is missing"))
-        }
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.check()?;
-        self.0.resize(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.check()?;
-        self.0.sync()
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.check()?;
-        if offset == 0 && (HEADER_PREFIX_BYTES..=BLOCK_BYTES).contains(&data.len()) {
-            self.0.write_header(data)
-        } else if self.0.covers_blocks(offset, data.len()) {
-            self.0.write_blocks(offset / BLOCK_BYTES as u64, data)
-        } else {
-            Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                format!("write of {} bytes at {offset} is not block-aligned", data.len()),
-            ))
-        }
-    }
 }
 
 fn block_crc(number: u64, content: &[u8]) -> u32 {
