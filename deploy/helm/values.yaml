@@ -55,6 +55,8 @@ archive:
   retention: 7d
   # Public age keys that encrypt the archive.
   recipients: []
+  # With encryption.existingSecret, new backups need recipients. This allows them without.
+  allowPlaintext: false
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID, AZURE_STORAGE_ACCOUNT_KEY or
   # GOOGLE_SERVICE_ACCOUNT_KEY.
   existingSecret: ""

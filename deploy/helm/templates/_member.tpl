@@ -99,6 +99,9 @@ spec:
         {{- if and .Values.compactNearQuota (not $isOverridden) }}
         - {name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}
         {{- end }}
+        {{- if .Values.archive.allowPlaintext }}
+        - {name: ETCD_ALLOW_PLAINTEXT_BACKUPS, value: "true"}
+        {{- end }}
         {{- with .Values.prefixQuotas }}
         - {name: ETCD_QUOTA_PREFIX_BYTES, value: {{ join "," . | replace "$" "$$" | quote }}}
         {{- end }}

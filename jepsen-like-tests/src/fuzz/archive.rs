@@ -18,7 +18,7 @@ pub(super) fn read(bytes: &[u8]) {
         anyhow::Ok(Merge::new(
             &snapshot,
             tempfile::tempfile()?,
-            Arc::new(|_| true),
+            Arc::new(|_, _| true),
             &mut |_| (),
         )?)
     };

@@ -82,12 +82,15 @@ snapshot save nightly.db
 snapshot status nightly.db
 snapshot restore nightly.db --data-dir restored
 snapshot history nightly.db --deletions
+snapshot undo incident.db --from-revision 4711 --to-revision 4730
 snapshot put-back nightly.db --exact /app/greeting --apply
 snapshot inspect nightly.db
 snapshot export rescued.db --data-dir /var/lib/kelson
 archive list s3://backups/prod
 archive history s3://backups/prod --identity archive.key --deletions --since '1h ago'
 archive export s3://backups/prod --identity archive.key --at latest latest.db
+archive undo s3://backups/prod --identity archive.key --by deployer --since '10m ago' --until '5m ago'
+archive check s3://backups/prod
 archive put-back s3://backups/prod --identity archive.key --revision 4711 --namespace shop
 archive verify s3://backups/prod --identity archive.key
 archive delete s3://backups/prod --timeline 3f9a

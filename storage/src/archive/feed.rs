@@ -54,6 +54,8 @@ struct Inner {
 
 struct Open {
     from: Boundary,
+    /// The position of the newest record.
+    reached: Boundary,
     chunks: Vec<Bytes>,
     last: BytesMut,
     bytes: usize,
@@ -73,6 +75,20 @@ impl Feed {
     /// Whether this member has every record of the open segment.
     pub fn is_complete(&self) -> bool {
         self.inner.lock().open.is_some()
+    }
+
+    /// Returns a copy of the open segment as far as it has come, if it has a change. Its end has the hash of
+    /// its beginning, because no segment continues it.
+    pub fn tail(&self) -> Option<Segment> {
+        let inner = self.inner.lock();
+        let open = inner.open.as_ref()?;
+        let mut chunks = open.chunks.clone();
+        chunks.push(Bytes::copy_from_slice(&open.last));
+        Some(Segment {
+            span: Span::new(inner.timeline, open.from, open.reached)?,
+            chunks,
+            bytes: open.bytes,
+        })
     }
 
     /// Returns the first boundary of `timeline` that this member has passed after entry `index`. The inner
@@ -153,6 +169,7 @@ impl Open {
     fn new(from: Boundary, members: Vec<MemberName>) -> Self {
         let mut open = Self {
             from,
+            reached: from,
             chunks: Vec::new(),
             last: BytesMut::new(),
             bytes: 0,
@@ -193,6 +210,8 @@ impl Open {
         }
         prost::encoding::encode_varint(length as u64, &mut self.last);
         record.encode_raw(&mut self.last);
+        (self.reached.index, self.reached.revision, self.reached.time_ms) =
+            (record.index, record.revision, record.time_ms);
         true
     }
 }

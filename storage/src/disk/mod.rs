@@ -13,6 +13,7 @@
 
 mod direct_io;
 mod encoded;
+mod keystream;
 pub mod os;
 pub mod owner;
 pub mod read_only;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::encoded::EncodedDisk;
+pub use self::keystream::Keystream;
 pub use self::small_file::SmallFile;
 pub use self::space::{DiskSpace, SpaceReport};
 use crate::encoding::Encoding;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 
 use crate::disk::os::{RealDisk, lock_for_reading};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, Keystream};
 
 /// Bytes that are kept or not kept together.
 const PAGE_BYTES: usize = 4096;
@@ -36,7 +36,16 @@ impl ReadOnlyDisk {
 
     /// Returns a view in which `path` names `file`, which need not have a name on the real disk.
     pub fn with_file(path: &Path, file: File) -> io::Result<Self> {
-        let files = BTreeMap::from([(path.to_owned(), Some(Arc::new(KeptFile::over(file)?)))]);
+        Self::with_hidden_file(path, file, None)
+    }
+
+    /// As [`ReadOnlyDisk::with_file`], for a file that `keystream` has encrypted, if there is one.
+    pub fn with_hidden_file(path: &Path, file: File, keystream: Option<Keystream>) -> io::Result<Self> {
+        let file = KeptFile {
+            keystream,
+            ..KeptFile::over(file)?
+        };
+        let files = BTreeMap::from([(path.to_owned(), Some(Arc::new(file)))]);
         Ok(Self { files: files.into() })
     }
 
@@ -126,6 +135,7 @@ impl Disk for ReadOnlyDisk {
 struct KeptFile {
     /// None for a file that exists in memory only.
     real: Option<File>,
+    keystream: Option<Keystream>,
     changes: RwLock<Changes>,
 }
 
@@ -143,6 +153,7 @@ impl KeptFile {
         let length = real.metadata()?.len();
         Ok(Self {
             real: Some(real),
+            keystream: None,
             changes: RwLock::new(Changes {
                 length,
                 real_length: length,
@@ -161,6 +172,9 @@ impl KeptFile {
         match &self.real {
             Some(real) => real.read_exact_at(front, offset)?,
             None => front.fill(0),
+        }
+        if let Some(keystream) = &self.keystream {
+            keystream.apply(front, offset);
         }
         rest.fill(0);
         let end = offset + buffer.len() as u64;

@@ -78,7 +78,7 @@ fn load(write: impl FnOnce(&mut dyn Write)) -> Merge {
     Merge::new(
         &snapshot,
         tempfile::tempfile().unwrap(),
-        Arc::new(|_| true),
+        Arc::new(|_, _| true),
         &mut |_| (),
     )
     .unwrap()

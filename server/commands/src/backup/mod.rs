@@ -1,7 +1,9 @@
 //! The commands that save, inspect and restore data: `kelson snapshot` and `kelson archive`.
 
 pub mod archive;
+mod authors;
 mod destination;
+mod diff;
 pub mod kubernetes;
 mod put_back;
 pub mod snapshot;

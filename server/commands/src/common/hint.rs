@@ -14,7 +14,7 @@ const SYNONYMS: &[(&[&str], &str)] = &[
     (&["delete", "remove", "rm", "rmdir", "unset"], "del"),
     (&["backup", "dump", "store", "create"], "snapshot save"),
     (&["restore", "load"], "snapshot restore"),
-    (&["undelete", "undo"], "archive put-back"),
+    (&["undelete", "undo"], "archive undo"),
     (&["health", "cluster-health", "ping"], "endpoint health"),
     (&["members", "peers"], "member list"),
     (&["rm", "delete"], "member remove"),

@@ -93,7 +93,8 @@ fn open_file(arguments: &Arguments, scratch: &Path) -> Result<Database, CommandE
     let Input {
         database,
         rescue_report,
-    } = Input::open(arguments, scratch)?;
+        ..
+    } = Input::open(arguments, scratch, false)?;
     say(&rescue_report.unwrap_or_default());
     database.verify_digest(&mut progress::bar("verifying", database.bytes()))?;
     Ok(database)

@@ -1,14 +1,18 @@
 //! Checks a plan before its first step for anything that could make a later step fail, such as a full disk or
 //! a blocked port. Found halfway, the same problem would leave members stopped.
 
+use std::path::Path;
+
 use anyhow::bail;
 
 use super::act::Cluster;
 use super::desired::DesiredMember;
+use super::desired::destinations::Destinations;
 use super::forecast::Forecast;
 use super::remote::machine::Dial;
 use super::world::{Data, Goal, HostState, Intent, Step, World};
 use crate::setup::environment::is_loopback;
+use crate::setup::settings::delivered_path;
 use kelson_member::config::urls::Url;
 
 /// Free space that an empty member needs besides its database, in bytes: two segments of the WAL.
@@ -40,6 +44,39 @@ pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result
             && !is_down_already
         {
             bail!("{} would fail to start: {obstacle}", machine.name);
+        }
+    }
+    Ok(())
+}
+
+/// Checks from each machine the destinations of backups that the plan changes there. `observe/probation.rs`
+/// finds what only the restarted member can show.
+pub(super) fn check_backups(cluster: &mut Cluster, forecast: &Forecast) -> anyhow::Result<()> {
+    for (index, site) in cluster.sites.iter_mut().enumerate() {
+        let is_delivered = forecast
+            .steps
+            .iter()
+            .any(|(step, _)| *step == Step::Deliver(index));
+        if !is_delivered || site.intent != Intent::Keep || !site.was_installed {
+            continue;
+        }
+        let has_new_file = |path: &String| {
+            let file = delivered_path(Path::new(path));
+            site.delivery()
+                .files
+                .iter()
+                .any(|(name, _)| Some(name) == file.as_ref())
+        };
+        let wanted = Destinations::of(&site.member.flattened);
+        let mut changed = wanted.clone().changed_from(site.former_destinations());
+        changed.archive = changed.archive.or(wanted
+            .archive
+            .filter(|(_, variables)| variables.values().any(has_new_file)));
+        if let Some(cause) = site.on_machine(|remote, member| remote.check_destinations(member, &changed))? {
+            bail!(
+                "{} could not back up with the new settings: {cause}",
+                site.member.name
+            );
         }
     }
     Ok(())

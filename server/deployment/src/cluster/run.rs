@@ -198,6 +198,7 @@ impl Run {
         }
         preflight::check_starts(world, forecast)?;
         preflight::check_space(forecast, &self.goal, self.snapshot_bytes)?;
+        preflight::check_backups(&mut self.cluster, forecast)?;
         preflight::check_peer_ports(&mut self.cluster, world, forecast)
     }
 

@@ -149,6 +149,7 @@ pub(super) struct HostState {
     /// How the running member differs from the cluster directory.
     pub restart_reasons: Vec<String>,
     pub fallback: Fallback,
+    pub backups: Backups,
     /// The free space of the data directory's file system.
     pub free_bytes: Option<u64>,
 }
@@ -194,6 +195,17 @@ pub(super) enum Fallback {
     Needed,
     /// The member runs with the installed files.
     Superseded,
+}
+
+/// Whether a member makes its backups, after the run has started it with changed files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Backups {
+    /// They work, or the run cannot have broken them.
+    #[default]
+    Unquestioned,
+    Unproven,
+    /// With the words that follow the member's name.
+    Broken(String),
 }
 
 /// Returns the leading numbers of a release such as `0.11.0`, which order the releases.

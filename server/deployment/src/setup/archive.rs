@@ -6,87 +6,63 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
 
+use super::backup_key::RECIPIENT;
 use super::cluster_env;
 use super::directory::Directory;
-use super::env_file::{Variables, quoted};
-use super::settings::Files;
+use super::env_file::{self, Variables, quoted};
+use super::settings::{CONFIG_DIRECTORY, Files};
 use kelson_commands::common::arguments::Arguments;
 use kelson_member::archive::azure::check_sas_token;
 use kelson_member::archive::google::credential_file::{CredentialFile, Kind, PATH_VARIABLE};
+use kelson_member::archive::variables::Role;
 use kelson_member::config::archive::{Location, Provider};
 
-/// The setting with the public key for which a member encrypts the archive.
-pub(super) const RECIPIENT: &str = "ETCD_ARCHIVE_RECIPIENT";
-
 /// The copy of the key of a Google service account, both in the cluster's directory and in each member's.
-pub(super) const GOOGLE_KEY: &str = "google.json";
+const GOOGLE_KEY: &str = "google.json";
 
-/// The variables that are a lasting credential by themselves, or the secret half of one.
-const SECRETS: [&str; 4] = [
-    "AWS_SECRET_ACCESS_KEY",
-    "AZURE_STORAGE_ACCOUNT_KEY",
-    "AZURE_CLIENT_SECRET",
-    "AZURE_STORAGE_SAS_TOKEN",
-];
+/// The copy of the certificates that the bucket's server is verified with, in the same places.
+const CA_BUNDLE: &str = "bucket-ca.crt";
 
-/// The variables that are copied for one provider.
-struct Names {
-    /// The variables that locate the bucket.
-    address: &'static [&'static str],
-    /// The variables that hold credentials.
-    identity: &'static [&'static str],
-    /// A variable which shows that the identity is temporary, and would not work on the members.
-    temporary: Option<&'static str>,
+/// A file that the members get, and the variable that names it.
+struct NamedFile {
+    variable: String,
+    name: &'static str,
+    contents: String,
 }
 
-impl Names {
-    fn of(provider: Provider) -> Self {
-        match provider {
-            Provider::S3 => Self {
-                address: &["AWS_ENDPOINT_URL", "AWS_REGION"],
-                identity: &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
-                temporary: Some("AWS_SESSION_TOKEN"),
-            },
-            Provider::Azure => Self {
-                address: &[
-                    "AZURE_STORAGE_ACCOUNT_NAME",
-                    "AZURE_STORAGE_ENDPOINT",
-                    "AZURE_AUTHORITY_HOST",
-                ],
-                identity: &[
-                    "AZURE_STORAGE_ACCOUNT_KEY",
-                    "AZURE_TENANT_ID",
-                    "AZURE_CLIENT_ID",
-                    "AZURE_CLIENT_SECRET",
-                    "AZURE_STORAGE_SAS_TOKEN",
-                ],
-                temporary: Some("AZURE_FEDERATED_TOKEN_FILE"),
-            },
-            Provider::Google => Self {
-                address: &["GOOGLE_BASE_URL"],
-                identity: &[],
-                temporary: None,
-            },
-        }
-    }
+/// Returns those of `variables` that the members are to get as they are, with quoted values.
+fn copied<'v>(
+    provider: Provider,
+    variables: impl Iterator<Item = (&'v String, &'v String)>,
+) -> anyhow::Result<Vec<(String, String)>> {
+    let set = variables.filter(|(name, value)| !value.is_empty() && env_file::is_name(name));
+    let roles: Vec<_> = set
+        .filter_map(|(name, value)| Some((Role::of(provider, name)?, name, value)))
+        .collect();
+    let is_temporary = roles.iter().any(|(role, ..)| *role == Role::Temporary);
+    let mut copied: Vec<_> = roles
+        .into_iter()
+        .filter(|(role, ..)| match role {
+            Role::Setting => true,
+            Role::Identity | Role::Secret => !is_temporary,
+            Role::CaBundle | Role::KeyFile | Role::Temporary | Role::Local => false,
+        })
+        .collect();
+    copied.sort();
+    copied
+        .into_iter()
+        .map(|(_, name, value)| Ok((name.clone(), quoted(name, value)?)))
+        .collect()
+}
 
-    /// Returns the variables that the environment has and the members are to get, with quoted values.
-    fn copy(&self, arguments: &Arguments) -> anyhow::Result<Vec<(&'static str, String)>> {
-        let is_temporary = self
-            .temporary
-            .is_some_and(|name| arguments.variable(name).is_some());
-        let identity = if is_temporary { &[] } else { self.identity };
-        let present_variables = self
-            .address
-            .iter()
-            .chain(identity)
-            .filter_map(|name| Some((*name, arguments.variable(name)?)));
-        present_variables
-            .map(|(name, value)| Ok((name, quoted(name, value)?)))
-            .collect()
-    }
+fn role_of(provider: Option<Provider>, name: &str) -> Option<Role> {
+    Role::of(provider?, name)
+}
+
+fn ca_variable(provider: Provider) -> String {
+    format!("{}CA_BUNDLE", provider.variable_prefix())
 }
 
 /// `--archive-url`, and the variables for its bucket. The values are quoted. It has no `Debug`, because it
@@ -95,9 +71,8 @@ pub(super) struct Archive {
     url: String,
     /// `None` for a directory.
     provider: Option<Provider>,
-    variables: Vec<(&'static str, String)>,
-    /// The contents of [`GOOGLE_KEY`].
-    google_key: Option<String>,
+    variables: Vec<(String, String)>,
+    files: Vec<NamedFile>,
 }
 
 impl Archive {
@@ -112,20 +87,21 @@ impl Archive {
         if provider == Some(Provider::Azure) && arguments.variable("AZURE_STORAGE_ACCOUNT_NAME").is_none() {
             bail!("an archive on Azure needs AZURE_STORAGE_ACCOUNT_NAME in the environment");
         }
-        let variables = provider.map(|provider| Names::of(provider).copy(arguments));
+        let environment = || arguments.environment.iter().map(|(name, value)| (name, value));
+        let variables = provider.map(|provider| copied(provider, environment()));
         let variables = variables.transpose()?.unwrap_or_default();
         // cluster.env exports the former credential, which would take precedence over its successor or stay
         // beside it.
         let mut secrets = variables
             .iter()
             .map(|(name, _)| name)
-            .filter(|name| SECRETS.contains(name));
+            .filter(|name| role_of(provider, name) == Some(Role::Secret));
         if let (Some(one), Some(other)) = (secrets.next(), secrets.next()) {
             bail!("the environment has both {one} and {other}; unset the one that the members must not use");
         }
         if let Some((name, _)) = variables
             .iter()
-            .find(|(name, _)| *name == "AZURE_STORAGE_SAS_TOKEN")
+            .find(|(name, _)| name == "AZURE_STORAGE_SAS_TOKEN")
         {
             check_sas_token(arguments.variable(name).unwrap_or_default()).map_err(anyhow::Error::msg)?;
         }
@@ -136,11 +112,27 @@ impl Archive {
             _ => None,
         };
         let key = file.filter(|file| matches!(file.kind, Kind::ServiceAccount));
+        let mut files = Vec::from_iter(key.map(|file| NamedFile {
+            variable: PATH_VARIABLE.to_owned(),
+            name: GOOGLE_KEY,
+            contents: file.text,
+        }));
+        if let Some(variable) = provider.map(ca_variable)
+            && let Some(path) = arguments.variable(&variable)
+        {
+            let contents = std::fs::read_to_string(path)
+                .with_context(|| format!("cannot read the file in {variable}"))?;
+            files.push(NamedFile {
+                variable,
+                name: CA_BUNDLE,
+                contents,
+            });
+        }
         Ok(Some(Self {
             url: quoted("--archive-url", url)?,
             provider,
             variables,
-            google_key: key.map(|file| file.text),
+            files,
         }))
     }
 
@@ -149,10 +141,13 @@ impl Archive {
         if self.provider.is_none() {
             return "All members must share the archive's directory, and their service needs it in ReadWritePaths=.\n".to_owned();
         }
-        let mut copied_names: Vec<_> = self.variables.iter().map(|(name, _)| *name).collect();
+        let mut copied_names: Vec<_> = self.variables.iter().map(|(name, _)| name.as_str()).collect();
         let lacks_key_id =
             self.provider == Some(Provider::S3) && !copied_names.contains(&"AWS_ACCESS_KEY_ID");
-        copied_names.extend(self.google_key.as_ref().map(|_| "the service account's key"));
+        copied_names.extend(self.files.iter().map(|file| match file.name {
+            GOOGLE_KEY => "the service account's key",
+            _ => &file.variable,
+        }));
         let mut note = String::new();
         if !copied_names.is_empty() {
             note += &format!(
@@ -174,22 +169,27 @@ impl Archive {
     }
 
     fn has_secret(&self) -> bool {
-        self.google_key.is_some() || self.variables.iter().any(|(name, _)| SECRETS.contains(name))
+        let is_secret = |(name, _): &(String, String)| role_of(self.provider, name) == Some(Role::Secret);
+        self.files.iter().any(|file| file.name == GOOGLE_KEY) || self.variables.iter().any(is_secret)
     }
 
     /// Returns the variables that an earlier run has set and this run removes. `text` is the contents of
     /// `cluster.env`.
-    pub(super) fn outdated_names(&self, text: &str) -> Vec<&'static str> {
-        // A run without credentials removes none of the bucket's variables, because the members would lose
-        // their access.
-        let provider = if self.has_secret() { self.provider } else { None };
-        let names = provider.map(Names::of);
-        let names = names
-            .iter()
-            .flat_map(|names| [names.address, names.identity].concat());
+    pub(super) fn outdated_names<'t>(&self, text: &'t str) -> Vec<&'t str> {
+        // A run without credentials removes only the variables that it sets again, because the members would
+        // lose their access.
+        let is_replaced = |name: &&str| match role_of(self.provider, name) {
+            Some(Role::Setting | Role::Identity | Role::Secret) if self.has_secret() => true,
+            _ => self.variables.iter().any(|(own, _)| own == name),
+        };
         // A variable that `cluster.env` lacks was added to the members by the user, and is kept.
-        let copied_names = names.filter(|name| cluster_env::exports(text, name));
-        copied_names.chain(["ARCHIVE"]).collect()
+        let exported = text
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("export ")?.split_once('='));
+        let copied_names = exported
+            .map(|(name, _)| name)
+            .filter(|name| cluster_env::exports(text, name));
+        copied_names.filter(is_replaced).chain(["ARCHIVE"]).collect()
     }
 
     /// Returns the `cluster.env` whose text is `text` with the archive's lines.
@@ -207,43 +207,46 @@ impl Archive {
         } else {
             "PWD"
         };
-        let key_line = format!("export {PATH_VARIABLE}=\"${directory}/{GOOGLE_KEY}\"\n");
-        if self.google_key.is_some() && !text.contains(&key_line) {
-            text += &key_line;
+        for NamedFile { variable, name, .. } in &self.files {
+            let line = format!("export {variable}=\"${directory}/{name}\"\n");
+            if !text.contains(&line) {
+                text += &line;
+            }
         }
         text
     }
 
     /// Returns the archive's settings of `kelson.env`.
-    pub(super) fn settings(&self, recipient: String) -> Vec<(&'static str, String)> {
-        let archive_settings = [("ETCD_ARCHIVE_URL", self.url.clone()), (RECIPIENT, recipient)];
-        let key = self
-            .google_key
+    pub(super) fn settings(&self, recipient: String) -> Vec<(&str, String)> {
+        let variables = self
+            .variables
             .iter()
-            .map(|_| (PATH_VARIABLE, format!("/etc/kelson/{GOOGLE_KEY}")));
-        archive_settings
-            .into_iter()
-            .chain(self.variables.clone())
-            .chain(key)
-            .collect()
+            .map(|(name, value)| (name.as_str(), value.clone()));
+        let paths = self.files.iter().map(|file| {
+            (
+                file.variable.as_str(),
+                format!("{CONFIG_DIRECTORY}/{}", file.name),
+            )
+        });
+        let own = [("ETCD_ARCHIVE_URL", self.url.clone()), (RECIPIENT, recipient)];
+        own.into_iter().chain(variables).chain(paths).collect()
     }
 
-    /// Plans the copies of Google's key, if there is one: one for the workstation, and one for each member.
-    /// Returns whether any of them changes.
-    pub(super) fn copy_key(&self, directory: &mut Directory) -> anyhow::Result<bool> {
-        let Some(key) = &self.google_key else {
-            return Ok(false);
-        };
-        let members = directory.members()?.into_iter();
-        let mut has_changed = false;
-        for path in members
-            .map(|member| format!("{member}/{GOOGLE_KEY}"))
-            .chain([GOOGLE_KEY.to_owned()])
-        {
-            directory.put(&path, key.as_str());
-            has_changed |= directory.is_planned(&path);
+    /// Plans the copies of the files that the variables name: one for the workstation, and one for each
+    /// member. Returns the names of those that change.
+    pub(super) fn copy_files(&self, directory: &mut Directory) -> anyhow::Result<BTreeSet<&'static str>> {
+        let mut changed_names = BTreeSet::new();
+        for NamedFile { name, contents, .. } in &self.files {
+            let members = directory.members()?.into_iter();
+            for path in members
+                .map(|member| format!("{member}/{name}"))
+                .chain([(*name).to_owned()])
+            {
+                directory.put(&path, contents.as_str());
+                changed_names.extend(directory.is_planned(&path).then_some(*name));
+            }
         }
-        Ok(has_changed)
+        Ok(changed_names)
     }
 
     /// Returns the archive of a member with the flattened settings `variables` and with `files`, if it has
@@ -251,21 +254,27 @@ impl Archive {
     pub(super) fn of_member(variables: &Variables, files: &Files) -> Option<Self> {
         let url = variables.get("ETCD_ARCHIVE_URL")?;
         let provider = Location::parse(url).ok()?.provider();
-        let names = provider.map(Names::of);
-        let names = names
-            .iter()
-            .flat_map(|names| [names.address, names.identity].concat());
-        let copy = |name: &'static str| Some((name, quoted(name, variables.get(name)?).ok()?));
-        let google_key = if provider == Some(Provider::Google) {
-            files.get(GOOGLE_KEY)
-        } else {
-            None
+        let named = provider.into_iter().flat_map(|provider| {
+            [
+                (PATH_VARIABLE.to_owned(), GOOGLE_KEY),
+                (ca_variable(provider), CA_BUNDLE),
+            ]
+        });
+        let file = |(variable, name): (String, &'static str)| {
+            let contents = String::from_utf8_lossy(files.get(name)?).into_owned();
+            role_of(provider, &variable).map(|_| NamedFile {
+                variable,
+                name,
+                contents,
+            })
         };
         Some(Self {
             url: quoted("ETCD_ARCHIVE_URL", url).ok()?,
             provider,
-            variables: names.filter_map(copy).collect(),
-            google_key: google_key.map(|key| String::from_utf8_lossy(key).into_owned()),
+            variables: provider
+                .and_then(|provider| copied(provider, variables.iter()).ok())
+                .unwrap_or_default(),
+            files: named.filter_map(file).collect(),
         })
     }
 
@@ -276,8 +285,8 @@ impl Archive {
         if new_text.lines().collect::<BTreeSet<_>>() != text.lines().collect() {
             directory.replace(cluster_env::FILE, new_text);
         }
-        if let Some(key) = &self.google_key {
-            directory.put(GOOGLE_KEY, key.as_str());
+        for file in &self.files {
+            directory.put(file.name, file.contents.as_str());
         }
         Ok(())
     }

@@ -4,12 +4,9 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use age::secrecy::ExposeSecret;
-use age::x25519::Identity;
-use anyhow::Context;
-
-use super::archive::{Archive, GOOGLE_KEY, RECIPIENT};
+use super::archive::Archive;
 use super::authority::{Authority, CLIENT_CA, PEER_CA};
+use super::backup_key::{self, ARCHIVE_KEY, RECIPIENT};
 use super::clients::Issued;
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, quoted};
@@ -25,9 +22,6 @@ use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 use kelson_member::base::escape::shell_word;
 use kelson_member::base::key_text::printable;
-
-/// The file with the private key of the archive.
-pub(crate) const ARCHIVE_KEY: &str = "archive.key";
 
 /// Tells the user about the retention that a new cluster's settings have, because etcd by default keeps all
 /// history. A test compares this text with those settings.
@@ -133,9 +127,12 @@ fn create(
     let mut variables = environment::of_cluster(members);
     let mut archive_settings = Vec::new();
     variables.extend(ssh_user.map(cluster_env::ssh_user_line));
+    // Also without an archive, so that every copy of the directory can read the backups that are turned on
+    // later.
+    let recipient = backup_key::create(&mut directory);
     if let Some(archive) = &archive {
         variables = archive.with_exports(&variables);
-        archive_settings = archive.settings(create_archive_key(&mut directory));
+        archive_settings = archive.settings(recipient);
     }
     directory.create(cluster_env::FILE, variables);
     scripts::create(&mut directory);
@@ -160,7 +157,7 @@ fn create(
     Revoked::default().sign(&mut directory, &client_ca)?;
     revocation::copy_to_members(&mut directory)?;
     if let Some(archive) = &archive {
-        archive.copy_key(&mut directory)?;
+        archive.copy_files(&mut directory)?;
     }
     directory.commit()
 }
@@ -173,22 +170,15 @@ fn set_archive(mut directory: Directory, archive: Archive) -> anyhow::Result<()>
         let path = format!("{member}/{MEMBER_SETTINGS}");
         files.push((directory.read_text(&path)?, path));
     }
-    let recipient = match files
-        .iter()
-        .find_map(|(text, _)| env_file::value(text, RECIPIENT))
-    {
-        Some(current_recipient) => quoted(RECIPIENT, &current_recipient)?,
-        None if directory.has(ARCHIVE_KEY) => read_archive_key(&directory)?,
-        None => create_archive_key(&mut directory),
-    };
+    let recipient = quoted(RECIPIENT, &backup_key::recipient(&mut directory)?)?;
     let variables = cluster_env::read_text(&directory)?;
     let outdated_names = archive.outdated_names(&variables);
     directory.replace(
         cluster_env::FILE,
         archive.with_exports(&cluster_env::without(&variables, &outdated_names)),
     );
-    if archive.copy_key(&mut directory)? {
-        trust_log::record(&mut directory, Change::Replaced { file: GOOGLE_KEY })?;
+    for file in archive.copy_files(&mut directory)? {
+        trust_log::record(&mut directory, Change::Replaced { file })?;
     }
     let settings = archive.settings(recipient);
     let mut changed_variables = BTreeSet::new();
@@ -208,25 +198,4 @@ fn set_archive(mut directory: Directory, archive: Archive) -> anyhow::Result<()>
     }
     scripts::warn_of_unchecked(&directory);
     directory.commit()
-}
-
-/// Plans the archive's private key in the format of `age-keygen`, and returns its public key.
-fn create_archive_key(directory: &mut Directory) -> String {
-    #[expect(
-        deprecated,
-        reason = "every release of the age program reads X25519 keys, and `age-keygen` writes them by default"
-    )]
-    let key = Identity::generate();
-    let recipient = key.to_public().to_string();
-    let text = format!("# public key: {recipient}\n{}\n", key.to_string().expose_secret());
-    directory.create(ARCHIVE_KEY, text);
-    recipient
-}
-
-/// Returns the public key of the archive's existing key.
-pub(super) fn read_archive_key(directory: &Directory) -> anyhow::Result<String> {
-    let text = directory.read_text(ARCHIVE_KEY)?;
-    let key = text.lines().find_map(|line| line.trim().parse::<Identity>().ok());
-    let key = key.with_context(|| format!("{} holds no private key of age", directory.show(ARCHIVE_KEY)))?;
-    Ok(key.to_public().to_string())
 }

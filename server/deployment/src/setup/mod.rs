@@ -14,6 +14,7 @@
 
 mod archive;
 mod authority;
+pub(crate) mod backup_key;
 pub(crate) mod certificate;
 pub mod certs;
 pub(crate) mod clients;

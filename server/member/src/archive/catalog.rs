@@ -8,6 +8,7 @@
 //! first base that was taken within it. A missing file therefore splits a timeline into several restorable
 //! [`Range`]s.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::time::Duration;
@@ -46,8 +47,8 @@ pub struct Listing {
     /// The bases, ordered by log index. Each comes with the position in `links` of the segment within which
     /// it was taken.
     pub bases: Vec<(Base, File, usize)>,
-    /// Files that no restore uses: bases whose segment is missing, and encrypted duplicates of unencrypted
-    /// files.
+    /// Files that no restore uses: bases whose segment is missing, tails whose changes another file has, and
+    /// encrypted duplicates of unencrypted files.
     pub spares: Vec<File>,
     /// Whether copies of the cluster have written different histories into this timeline.
     pub is_forked: bool,
@@ -56,6 +57,7 @@ pub struct Listing {
 /// A segment, and its place in the chain of segments.
 pub struct Link {
     pub span: Span,
+    is_tail: bool,
     is_encrypted: bool,
     bytes: u64,
     /// The position in [`Listing::links`] of the segment that this one continues.
@@ -85,13 +87,15 @@ pub struct Range {
 }
 
 impl Catalog {
-    /// Lists the files of one `timeline`, or of all timelines, in `bucket`.
+    /// Lists the files of one `timeline` in `bucket`, for a member, or those of all timelines, for a reader.
+    /// Only a reader uses tails. A member would take the end of one for that of another history.
     pub async fn list(bucket: &dyn Bucket, timeline: Option<u64>) -> io::Result<Self> {
         let directory = timeline.map(name::directory).unwrap_or_default();
         let (mut listing, mut files, mut unknown) = (bucket.list(&directory), Vec::new(), (0, Vec::new()));
         while let Some((name, bytes)) = listing.try_next().await? {
             match File::parse(&name, bytes) {
                 Some(file) => files.push(file),
+                None if name == name::PROBE => {}
                 None => {
                     unknown.0 += 1;
                     unknown
@@ -103,29 +107,40 @@ impl Catalog {
                 return Err(io::Error::other(format!("it has more than {FILES_MAX} files")));
             }
         }
-        Ok(Self {
-            unknown,
-            ..Self::of(files)
-        })
+        let catalog = if timeline.is_some() {
+            Self::of(files)
+        } else {
+            Self::with_tails(files)
+        };
+        Ok(Self { unknown, ..catalog })
     }
 
+    /// Returns the catalog in which every tail is a spare.
     pub(crate) fn of(files: impl IntoIterator<Item = File>) -> Self {
+        Self::new(files, false)
+    }
+
+    pub(crate) fn with_tails(files: impl IntoIterator<Item = File>) -> Self {
+        Self::new(files, true)
+    }
+
+    fn new(files: impl IntoIterator<Item = File>, uses_tails: bool) -> Self {
         let mut by_timeline = BTreeMap::<u64, Vec<File>>::new();
         for file in files {
             by_timeline.entry(file.content.timeline()).or_default().push(file);
         }
         let mut timelines: Vec<_> = by_timeline
             .into_iter()
-            .map(|(id, files)| Listing::of(id, files))
+            .map(|(id, files)| Listing::of(id, files, uses_tails))
             .collect();
         timelines.sort_by_key(|listing| listing.links.last().map(|link| link.span.to.time_ms));
         let unknown = Default::default();
         Self { timelines, unknown }
     }
 
-    /// Returns the catalog as if the files that match `is_lost` did not exist.
+    /// Returns the catalog as if the files that match `is_lost` did not exist, for a reader.
     pub fn without(&self, is_lost: impl Fn(&File) -> bool) -> Self {
-        Self::of(
+        Self::with_tails(
             self.timelines
                 .iter()
                 .flat_map(Listing::files)
@@ -137,7 +152,11 @@ impl Catalog {
 impl Link {
     pub fn file(&self) -> File {
         File {
-            content: Content::Segment(self.span),
+            content: if self.is_tail {
+                Content::Tail(self.span)
+            } else {
+                Content::Segment(self.span)
+            },
             is_encrypted: self.is_encrypted,
             bytes: self.bytes,
         }
@@ -150,18 +169,39 @@ impl Link {
 
 impl Listing {
     /// Links the `files` of timeline `id` into chains, and marks the segments that can be restored.
-    fn of(id: u64, mut files: Vec<File>) -> Self {
-        files.sort_unstable();
+    fn of(id: u64, mut files: Vec<File>, uses_tails: bool) -> Self {
+        let span_of = |file: &File| match file.content {
+            Content::Segment(span) | Content::Tail(span) => Some(span),
+            Content::Base(_) => None,
+        };
         let mut listing = Self {
             id,
             ..Self::default()
         };
+        let mut tails: Vec<_> = files
+            .extract_if(.., |file| matches!(file.content, Content::Tail(_)))
+            .collect();
+        // The longest one comes first, and then overlaps the others that begin where it does.
+        tails.sort_unstable_by_key(|file| Reverse(span_of(file)));
+        for tail in tails {
+            let overlaps = |file: &File| {
+                let spans = span_of(file).zip(span_of(&tail));
+                spans.is_some_and(|(one, other)| {
+                    one.from.index <= other.to.index && other.from.index < one.to.index
+                })
+            };
+            match uses_tails && !files.iter().any(overlaps) {
+                true => files.push(tail),
+                false => listing.spares.push(tail),
+            }
+        }
+        files.sort_unstable_by_key(|file| (span_of(file), *file));
         let (mut bases, mut previous, mut ends) = (Vec::new(), None, HashMap::new());
         for file in files {
             match file.content {
                 content if previous.replace(content) == Some(content) => listing.spares.push(file),
                 Content::Base(base) => bases.push((base, file)),
-                Content::Segment(span) => {
+                Content::Segment(span) | Content::Tail(span) => {
                     listing.add(span, &file, ends.get(&span.from.state()).copied());
                     ends.insert(span.to.state(), listing.links.len() - 1);
                 }
@@ -210,6 +250,7 @@ impl Listing {
         }
         self.links.push(Link {
             span,
+            is_tail: matches!(file.content, Content::Tail(_)),
             is_encrypted: file.is_encrypted,
             bytes: file.bytes,
             parent,
@@ -347,7 +388,7 @@ impl Listing {
         let start = self.links[*oldest_kept].span.from.index;
         let is_expired = |file: &File| match file.content {
             Content::Base(base) => base.at.index < start,
-            Content::Segment(span) => span.to.index <= start,
+            Content::Segment(span) | Content::Tail(span) => span.to.index <= start,
         };
         self.files().filter(is_expired).collect()
     }

@@ -10,6 +10,7 @@
 //! | `name`, `time` | the names of files, which are the only catalog; times as text |
 //! | `bucket`, `object_bucket` | the operations on an archive's files; those on a bucket or a directory |
 //! | `deletion`, `error_text` | deleting around the files that a bucket keeps; errors without credentials |
+//! | `check`, `variables` | checks before an archive is used; the variables that configure its client |
 //! | `s3`, `azure`, `google`, `client` | each provider's client; what they share |
 //!
 //! `docs/internals/archive-format.md` specifies the files and the protocol.
@@ -17,6 +18,7 @@
 pub mod azure;
 pub(crate) mod bucket;
 pub mod catalog;
+pub mod check;
 pub mod client;
 pub mod deletion;
 mod directory;
@@ -33,3 +35,4 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 pub mod time;
+pub mod variables;

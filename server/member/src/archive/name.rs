@@ -7,6 +7,7 @@
 //!
 //! ```text
 //! TIMELINE/log/INDEX-INDEX-REVISION-REVISION-TIME-TIME-HASH-HASH.v1.zst[.age]
+//! TIMELINE/log/INDEX-INDEX-REVISION-REVISION-TIME-TIME-HASH-HASH.v1.tail.zst[.age]
 //! TIMELINE/base/INDEX-REVISION-TIME-INDEX-HASH.v1.db.zst[.age]
 //! ```
 //!
@@ -15,8 +16,12 @@
 use kelson_storage::archive::{Boundary, Span};
 
 const SEGMENT_SUFFIX: &str = ".v1.zst";
+const TAIL_SUFFIX: &str = ".v1.tail.zst";
 const BASE_SUFFIX: &str = ".v1.db.zst";
 const ENCRYPTED_SUFFIX: &str = ".age";
+
+/// The file that `kelson archive check` writes. It stays in a bucket that refuses its deletion.
+pub(super) const PROBE: &str = "kelson-check";
 
 /// Maximum number of files in one delete request. Source: S3's `DeleteObjects`.
 const DELETION_FILES_MAX: usize = 1000;
@@ -36,6 +41,9 @@ pub struct Base {
 pub enum Content {
     Base(Base),
     Segment(Span),
+    /// The beginning of a segment that a member without a leader could not end. If the cluster does end that
+    /// segment, it takes the place of the tail.
+    Tail(Span),
 }
 
 /// A file of an archive.
@@ -56,7 +64,7 @@ impl Content {
     pub fn timeline(&self) -> u64 {
         match self {
             Self::Base(base) => base.timeline,
-            Self::Segment(span) => span.timeline,
+            Self::Segment(span) | Self::Tail(span) => span.timeline,
         }
     }
 
@@ -73,8 +81,8 @@ impl Content {
                 "{directory}/base/{:020}-{}-{}-{end}-{hash:016x}{BASE_SUFFIX}",
                 at.index, at.revision, at.time_ms
             ),
-            Self::Segment(Span { from, to, .. }) => format!(
-                "{directory}/log/{:020}-{}-{}-{}-{}-{}-{:016x}-{:016x}{SEGMENT_SUFFIX}",
+            Self::Segment(Span { from, to, .. }) | Self::Tail(Span { from, to, .. }) => format!(
+                "{directory}/log/{:020}-{}-{}-{}-{}-{}-{:016x}-{:016x}{}",
                 from.index,
                 to.index,
                 from.revision,
@@ -82,7 +90,12 @@ impl Content {
                 from.time_ms,
                 to.time_ms,
                 from.hash,
-                to.hash
+                to.hash,
+                if matches!(self, Self::Tail(_)) {
+                    TAIL_SUFFIX
+                } else {
+                    SEGMENT_SUFFIX
+                }
             ),
         }
     }
@@ -106,7 +119,12 @@ impl Content {
             })
         } else {
             let boundary = |at| Boundary::new(number(at)?, hash(6 + at)?, number(2 + at)?, number(4 + at)?);
-            Self::Segment(Span::new(timeline, boundary(0)?, boundary(1)?)?)
+            let span = Span::new(timeline, boundary(0)?, boundary(1)?)?;
+            if label.ends_with(TAIL_SUFFIX) {
+                Self::Tail(span)
+            } else {
+                Self::Segment(span)
+            }
         };
         // Accept only the exact spelling that this release writes, so that one file cannot have two names.
         (content.label() == label).then_some(content)

@@ -348,7 +348,7 @@ pub(super) fn decode_segment(
     packed: &[u8],
     identities: Option<&Identities>,
 ) -> io::Result<Records> {
-    let Content::Segment(span) = file.content else {
+    let (Content::Segment(span) | Content::Tail(span)) = file.content else {
         return Err(io::Error::other("it is not a segment"));
     };
     let mut content = Vec::new();

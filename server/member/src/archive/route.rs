@@ -62,6 +62,8 @@ impl Route {
             Target::Latest => {
                 fits.reverse();
                 fits.dedup_by_key(|(_, range, _)| &range.id);
+                let all = fits.clone();
+                fits.retain(|(listing, ..)| !all.iter().any(|(other, ..)| continues(other, listing)));
             }
             Target::Time(_) | Target::EndOf(_) => {}
         }
@@ -133,6 +135,16 @@ impl Route {
         };
         others.filter_map(rival).collect()
     }
+}
+
+/// Whether the timeline `later` continues the log of `earlier`, as after `--force-new-cluster`. A restored or
+/// an empty cluster begins a new log, and a clone overlaps its original.
+fn continues(later: &Listing, earlier: &Listing) -> bool {
+    let (Some(first), Some(last)) = (later.links.first(), earlier.links.last()) else {
+        return false;
+    };
+    let (start, end) = (first.span.from, last.span.to);
+    start.index > end.index && start.revision > end.revision && start.time_ms >= end.time_ms
 }
 
 /// Returns the position of the segment of `range` that contains `target`, if there is one.

@@ -107,7 +107,7 @@ impl Listed {
     }
 
     async fn export(&self, id: &str, target: Target) -> Result<Vec<u8>, String> {
-        let all: KeyFilter = Arc::new(|_| true);
+        let all: KeyFilter = Arc::new(|_, _| true);
         let restored = self
             .reader
             .restore(&self.catalog, id, target, &all, |_| |_| ())
@@ -137,7 +137,7 @@ pub fn read_anything(bytes: &[u8], mut merge: Merge) {
         bytes.get(end + 2..).unwrap_or_default(),
     );
     let files: Vec<_> = names.lines().filter_map(|name| File::parse(name, 1)).collect();
-    let catalog = Catalog::of(files.iter().copied());
+    let catalog = Catalog::with_tails(files.iter().copied());
     for listing in &catalog.timelines {
         listing.expired(Duration::from_secs(1), Duration::from_secs(1));
         for range in listing.ranges() {
@@ -157,7 +157,7 @@ pub fn read_anything(bytes: &[u8], mut merge: Merge) {
         }
     }
     let span = |file: &File| match file.content {
-        Content::Segment(span) => Some((*file, span)),
+        Content::Segment(span) | Content::Tail(span) => Some((*file, span)),
         Content::Base(_) => None,
     };
     if let Some((file, span)) = files.iter().find_map(span) {

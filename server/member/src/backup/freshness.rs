@@ -1,9 +1,9 @@
 //! [`Freshness`]: whether a snapshot that starts now has every acknowledged write.
 //!
-//! Only a read barrier proves that. A member that knows a leader and fails the barrier takes no snapshot. One
-//! without a leader takes a stale snapshot, because that is when a backup is needed most. A follower that was
-//! paused and a leader that was deposed also know no leader for a moment, so its absence counts only once it
-//! has lasted.
+//! Only a read barrier proves that. A member that fails the barrier sends a snapshot only if its client asks
+//! for a stale one. Without a leader it still saves a scheduled backup, marked as stale, because that is when
+//! a backup is needed most. A follower that was paused and a leader that was deposed also know no leader for
+//! a moment, so its absence counts only once it has lasted.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) enum Freshness {
     /// It has every write that was acknowledged before [`Freshness::wait`] was called.
     Current,
-    /// The member has no leader, so it may lack any number of writes.
+    /// The member may lack any number of writes.
     Stale,
 }
 

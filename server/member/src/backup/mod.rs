@@ -7,6 +7,11 @@
 
 pub mod file;
 pub(crate) mod freshness;
+pub(crate) mod plaintext;
 pub(crate) mod schedule;
 pub(crate) mod space;
 pub(crate) mod stream;
+
+/// The metadata with which a client of `Maintenance.Snapshot` accepts a snapshot that may lack acknowledged
+/// writes.
+pub const ALLOW_STALE: &str = "kelson-allow-stale";

@@ -49,6 +49,12 @@ pub(crate) enum SnapshotError {
     /// The member knows a leader, and cannot confirm that it has the acknowledged writes.
     #[error("the member has not caught up with its leader; try again, or use another member")]
     Behind,
+    /// The member has had no leader for longer than an election takes.
+    #[error(
+        "the member has no leader, so its snapshot may lack acknowledged writes; use another member. If the quorum is \
+         lost, `kelson snapshot save --allow-stale` saves what this one has"
+    )]
+    Stale,
 }
 
 /// The consuming end of a snapshot. Dropping it cancels the snapshot.

@@ -49,14 +49,18 @@ pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 pub(crate) struct Recipients(Vec<String>);
 
 impl Recipients {
-    /// Parses keys that are separated by commas or line breaks. The error never quotes one, because it may be
-    /// a private key.
+    /// Parses keys that are separated by commas or line breaks, with comments as in age's files of
+    /// recipients. The error never quotes one, because it may be a private key.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Ok(Self::default());
         }
+        let lines = secret::bare(text)
+            .lines()
+            .filter(|line| !line.trim_start().starts_with('#'));
+        let keys = lines.collect::<Vec<_>>().join("\n");
         let recipients = Self(
-            super::list::with_commas(text)
+            super::list::with_commas(&keys)
                 .split(',')
                 .map(|key| key.trim().to_owned())
                 .collect(),
@@ -195,6 +199,16 @@ fn label_frame(label: &str) -> Vec<u8> {
 /// Why a file that may well be intact cannot be read.
 pub const NO_MATCHING_KEY: &str = "no key of --identity decrypts it";
 
+/// Parses a file of private keys. age's parser refuses the spaces that an editor or a paste leaves around a
+/// line.
+pub fn identity_file(contents: &[u8]) -> io::Result<age::IdentityFile<age::NoCallbacks>> {
+    let lines: Vec<_> = contents
+        .split(|byte| *byte == b'\n')
+        .map(<[u8]>::trim_ascii)
+        .collect();
+    age::IdentityFile::from_buffer(&lines.join(&b'\n')[..])
+}
+
 /// The private keys of `--identity`.
 #[derive(Default)]
 pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
@@ -212,8 +226,7 @@ impl Identities {
             return Ok(Self::default());
         };
         let failed = |why: &dyn fmt::Display| secret::unusable("identity", path, &why.to_string());
-        let file =
-            age::IdentityFile::from_buffer(&secret::read("identity", path, IDENTITY_FILE_BYTES_MAX)?[..]);
+        let file = identity_file(&secret::read("identity", path, IDENTITY_FILE_BYTES_MAX)?);
         let keys = file.map_err(|error| failed(&error))?.into_identities();
         match keys.map_err(|error| failed(&error))? {
             keys if keys.is_empty() => Err(failed(&"it has no key")),
@@ -328,6 +341,28 @@ mod tests {
                 assert!(read(&file, "name", None).unwrap() == content);
             }
         }
+    }
+
+    #[test]
+    fn comments_and_spaces_in_the_files_of_age_change_nothing() {
+        use age::secrecy::ExposeSecret;
+        let key = age::pq::Identity::generate();
+        let public = key.to_public().to_string();
+        let list = format!("\u{feff}# Ann, and her spare\r\n{public}\r\n  \r\n  # end\r\n");
+        assert_eq!(Recipients::parse(&list), Recipients::parse(&public));
+        assert!(Recipients::parse("# only a comment\n").is_err());
+        let file = format!(
+            "# created: today\r\n   \r\n  {} \r\n",
+            key.to_string().expose_secret()
+        );
+        assert_eq!(
+            identity_file(file.as_bytes())
+                .unwrap()
+                .into_identities()
+                .unwrap()
+                .len(),
+            1
+        );
     }
 
     #[test]

@@ -128,6 +128,10 @@ problem_kinds! {
     Archive: "archive", Fault, OfDoctor(
         "Check --archive-url, its credentials, their permissions and the space there."
     );
+    PlaintextBackup: "plaintext_backup", Fault, Reported(
+        "Set --archive-recipient, and delete the older backups once the new ones suffice; see \
+         docs/backup.md#encrypted-backups. If plaintext is intended, give --allow-plaintext-backups."
+    );
     Downgrade: "downgrade", Advice, Reported(
         "Once all members run this release and are to stay on it, run `kelson downgrade cancel`."
     );

@@ -28,6 +28,8 @@ pub(crate) struct ArchiveSettings {
     pub retention: Duration,
     /// `--archive-recipient`, which also applies to scheduled backups.
     pub recipients: Recipients,
+    /// `--allow-plaintext-backups`.
+    pub allows_plaintext: bool,
 }
 
 impl Default for ArchiveSettings {
@@ -36,6 +38,7 @@ impl Default for ArchiveSettings {
             location: None,
             retention: 7 * DAY,
             recipients: Recipients::default(),
+            allows_plaintext: false,
         }
     }
 }
@@ -51,6 +54,7 @@ impl ArchiveSettings {
                 .map_err(invalid("archive-retention"))?,
             recipients: Recipients::parse(&values.text("archive-recipient"))
                 .map_err(invalid("archive-recipient"))?,
+            allows_plaintext: values.bool("allow-plaintext-backups"),
         };
         if !(RETENTION_MIN..=RETENTION_MAX).contains(&settings.retention) {
             return Err("--archive-retention must be between 1m and 90d".to_owned());

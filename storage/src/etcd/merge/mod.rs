@@ -39,8 +39,9 @@ pub enum MergeError {
     Io(#[from] io::Error),
 }
 
-/// Selects the keys that a merge keeps.
-pub type KeyFilter = std::sync::Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+/// Selects the changes that a merge keeps, by their key and main revision. Once it has refused a change, it
+/// must refuse all later ones of that key, which then stays as it was.
+pub type KeyFilter = std::sync::Arc<dyn Fn(&[u8], u64) -> bool + Send + Sync>;
 
 /// The newest record of a live key.
 struct Live {
@@ -197,7 +198,7 @@ impl Merge {
             } else {
                 Some(kv.version) == before.checked_add(1)
             };
-            if !continues && (self.filter)(kv.key) {
+            if !continues && (self.filter)(kv.key, record.revision) {
                 return Err(misfit().into());
             }
             self.write(Revision::new(record.revision, sub), &kv, encoded)?;
@@ -251,7 +252,7 @@ impl Merge {
     }
 
     fn write(&mut self, revision: Revision, kv: &KeyValue<'_>, encoded: &[u8]) -> io::Result<()> {
-        if !(self.filter)(kv.key) {
+        if !(self.filter)(kv.key, revision.main) {
             return Ok(());
         }
         let old = if kv.version == 0 {

@@ -11,12 +11,14 @@ use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 use serde_json::json;
 
-use super::source::{self, Source, TIMELINE};
+use super::source::{self, PERIOD, Source, TIMELINE};
+use crate::backup::authors::{Authors, BY};
+use crate::backup::diff::{self, VALUES};
 use crate::backup::kubernetes::deletions::{DELETIONS, Deletions};
 use crate::backup::kubernetes::value::Phase;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, IDENTITY, PREFIX, WRITE_OUT};
+use crate::common::flag::{IDENTITY, PREFIX, WRITE_OUT};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
 use kelson_member::archive::catalog::Listing;
@@ -33,14 +35,14 @@ pub(super) const COMMAND: Command = Command {
     synopsis: "URL [flags]",
     summary: "Show when each key changed, and by whom.",
     about: "List the changes of keys, oldest first: time, revision, CREATE, UPDATE or DELETE, key, user, the member that \
-            received the request, and its kind. To get the state before the change at revision N, use --revision N-1.\n\
-            --deletions and -w json need the previous values, and unpack a base in $TMPDIR for them.",
+            received the request, and its kind. `archive undo` takes changes back.\n\
+            --deletions, --values and -w json need the previous values, and unpack a base in $TMPDIR for them.",
     takes: Takes::Operands(&["URL"]),
-    flags: &[&[
+    flags: &[PERIOD, &[
         PREFIX,
         DELETIONS,
-        Flag::value("since", "", "First time to list, such as 2026-03-08T09:02:10Z or '2d ago'."),
-        Flag::value("until", "", "Last time to list."),
+        BY,
+        VALUES,
         TIMELINE,
         IDENTITY,
         WRITE_OUT.help("Output format: simple, or json for one object per line with key, value and previous value \
@@ -55,7 +57,9 @@ struct History<'a> {
     output: &'a mut dyn Write,
     filter: KeyFilter,
     times: RangeInclusive<u64>,
+    authors: Authors,
     is_json: bool,
+    shows_values: bool,
     /// Selects the changes to list, with `--deletions`.
     deletions: Option<Deletions>,
     /// The last base, with the later records replayed onto it. `None` if previous values are unknown or not
@@ -68,15 +72,17 @@ struct History<'a> {
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let is_json = arguments.choice("write-out", &["simple", "json"])? == "json";
     let filter = source::with_prefix(arguments.key("prefix")?.unwrap_or_default());
-    let since = source::time_of(arguments, "since")?;
-    let until = source::time_of(arguments, "until")?;
+    let (times, authors) = (source::period(arguments)?, Authors::of(arguments)?);
+    let shows_values = arguments.is_set("values")?;
     let deletions = arguments.is_set("deletions")?.then(Deletions::default);
     let source = &Source::open(arguments, std::env::temp_dir())?;
     let mut history = History {
         source,
         output,
         filter,
-        times: since.unwrap_or(0)..=until.unwrap_or(u64::MAX),
+        times,
+        authors,
+        shows_values,
         is_json,
         deletions,
         state: None,
@@ -168,9 +174,10 @@ impl History<'_> {
             .await
     }
 
-    /// JSON shows previous values, and `--deletions` reads in them whether an object was marked already.
+    /// JSON and `--values` show previous values, and `--deletions` reads in them whether an object was marked
+    /// already.
     fn needs_previous_values(&self) -> bool {
-        self.is_json || self.deletions.is_some()
+        self.is_json || self.shows_values || self.deletions.is_some()
     }
 
     /// Discards what is known about previous values, because the next record does not continue the earlier
@@ -230,7 +237,8 @@ impl History<'_> {
             let Some(record) = self.tolerate_damage(record.map_err(|why| ReadError::of(file, why)))? else {
                 break;
             };
-            let is_listed = is_listed && self.times.contains(&record.time_ms);
+            let is_listed =
+                is_listed && self.times.contains(&record.time_ms) && self.authors.has(&record.user);
             for kv in record.kvs.iter().filter_map(|kv| KeyValue::decode(kv)) {
                 if self.selects(&record, &kv)? && is_listed {
                     self.print(file, &header, &record, &kv)?;
@@ -252,7 +260,7 @@ impl History<'_> {
     /// Whether `--prefix` and `--deletions` select the change `kv` of `record`. It must be called with every
     /// change, in order.
     fn selects(&mut self, record: &Record, kv: &KeyValue<'_>) -> Result<bool, CommandError> {
-        if !(self.filter)(kv.key) {
+        if !(self.filter)(kv.key, record.revision) {
             return Ok(false);
         }
         let Some(deletions) = &mut self.deletions else {
@@ -308,16 +316,21 @@ impl History<'_> {
             _ => "txn",
         };
         self.changes += 1;
+        let previous = self.previous_value(record, kv.key)?;
         if !self.is_json {
             // Escaped, so that no key or name can forge a line or control the terminal.
-            let user = if record.user.is_empty() { "-" } else { &record.user };
-            let [key, user, member] = [kv.key, user.as_bytes(), member.as_bytes()].map(escape);
-            return Ok(writeln!(
+            let [key, user, member] =
+                [kv.key, Authors::shown(&record.user).as_bytes(), member.as_bytes()].map(escape);
+            writeln!(
                 self.output,
                 "{time}\t{revision}\t{kind}\t{key}\t{user}\t{member}\t{cause}"
-            )?);
+            )?;
+            if self.shows_values {
+                let value = (kv.version != 0).then_some(kv.value);
+                write!(self.output, "{}", diff::render(previous.as_deref(), value))?;
+            }
+            return Ok(());
         }
-        let previous = self.previous_value(record, kv.key)?;
         let line = json!({
             "timeline": name::directory(file.content.timeline()), "time": time, "revision": revision, "type": kind,
             "key": BASE64_STANDARD.encode(kv.key), "value": BASE64_STANDARD.encode(kv.value),

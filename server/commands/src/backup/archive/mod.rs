@@ -1,11 +1,13 @@
 //! `kelson archive`: the subcommands that read an archive, and put keys from it back into a running cluster.
 
+mod check;
 mod delete;
 mod export;
 mod history;
 mod list;
 mod put_back;
 mod source;
+mod undo;
 mod verify;
 
 use crate::common::command::{Command, Takes};
@@ -22,8 +24,10 @@ pub const GROUP: Command = Command {
         list::COMMAND,
         history::COMMAND,
         export::COMMAND,
+        undo::COMMAND,
         put_back::COMMAND,
         verify::COMMAND,
+        check::COMMAND,
         delete::COMMAND,
     ]),
     ..Command::GROUP

@@ -3,7 +3,8 @@
 use std::io::Write;
 
 use super::source::{self, Source};
-use crate::backup::put_back::{self, Origin, PutBack};
+use crate::backup::put_back::moment::{self, PutBack};
+use crate::backup::put_back::{KEY_FLAGS, Origin, WRITE_FLAGS};
 use crate::common::arguments::Arguments;
 use crate::common::blocking::Blocking;
 use crate::common::command::{Command, Takes};
@@ -21,7 +22,7 @@ pub(super) const COMMAND: Command = Command {
             stop kube-controller-manager and all operators first. The command refuses a write that would make Kubernetes \
             delete an object in use. A base is unpacked in $TMPDIR.",
     takes: Takes::Operands(&["URL"]),
-    flags: &[put_back::FLAGS, source::MOMENT, connection::FLAGS],
+    flags: &[KEY_FLAGS, moment::FLAGS, WRITE_FLAGS, source::MOMENT, connection::FLAGS],
     run,
 };
 

@@ -1,5 +1,6 @@
 //! [`Source`]: the archive that a subcommand names, and the flags that select a part of it.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -32,6 +33,13 @@ pub(super) const MOMENT: &[Flag] = &[
     IDENTITY,
 ];
 
+/// The flags that select a period.
+#[rustfmt::skip]
+pub(super) const PERIOD: &[Flag] = &[
+    Flag::value("since", "", "Select the changes from this time on, such as 2026-03-08T09:02:10Z or '2d ago'."),
+    Flag::value("until", "", "Select the changes up to this time."),
+];
+
 /// A listed archive.
 pub(super) struct Source {
     pub reader: Reader,
@@ -44,8 +52,7 @@ pub(super) struct Source {
 impl Source {
     /// Lists the archive at the operand. Scratch files go to `scratch`.
     pub(super) fn open(arguments: &Arguments, scratch: PathBuf) -> Result<Self, CommandError> {
-        let location = Location::parse(&arguments.operands[0]);
-        let location = location.map_err(|why| CommandError::Syntax(format!("invalid URL: {why}")))?;
+        let location = location(arguments)?;
         let cannot_list = |error| CommandError::Failed(format!("cannot list {location}: {error}"));
         let identities = arguments.identities()?;
         let runtime = Runtime::new()?;
@@ -87,6 +94,14 @@ impl Source {
             )));
         }
         Ok(source)
+    }
+
+    /// Lists the archive again.
+    pub(super) fn refresh(&mut self) -> Result<(), CommandError> {
+        let listing = self.runtime.block_on(Catalog::list(&*self.reader.bucket, None));
+        self.catalog =
+            listing.map_err(|error| CommandError::Failed(format!("cannot list the archive: {error}")))?;
+        Ok(())
     }
 
     /// Returns the timelines that `--timeline` selects, or selects a part of.
@@ -147,6 +162,11 @@ impl Source {
     }
 }
 
+/// Reads the operand.
+pub(super) fn location(arguments: &Arguments) -> Result<Location, CommandError> {
+    Location::parse(&arguments.operands[0]).map_err(|why| CommandError::Syntax(format!("invalid URL: {why}")))
+}
+
 fn warn_of_retry(cause: &str) {
     let cause = printable(cause);
     let minutes = TOOL_PATIENCE.as_secs() / 60;
@@ -165,6 +185,15 @@ pub(super) fn target(arguments: &Arguments) -> Result<Target, CommandError> {
     }
 }
 
+/// Reads [`PERIOD`], in Unix milliseconds.
+pub(super) fn period(arguments: &Arguments) -> Result<RangeInclusive<u64>, CommandError> {
+    let period = time_of(arguments, "since")?.unwrap_or(0)..=time_of(arguments, "until")?.unwrap_or(u64::MAX);
+    match period.is_empty() {
+        true => Err(CommandError::syntax("--since is after --until")),
+        false => Ok(period),
+    }
+}
+
 /// Returns the value of a flag that is a time, in Unix milliseconds.
 pub(super) fn time_of(arguments: &Arguments, name: &str) -> Result<Option<u64>, CommandError> {
     arguments.typed(name, |text| time::parse(text, now_ms()))
@@ -176,5 +205,5 @@ pub(super) fn now_ms() -> u64 {
 
 /// Returns the filter for the keys that begin with `prefix`.
 pub(super) fn with_prefix(prefix: Vec<u8>) -> KeyFilter {
-    Arc::new(move |key| key.starts_with(&prefix))
+    Arc::new(move |key, _| key.starts_with(&prefix))
 }

@@ -4,6 +4,7 @@
 //! base must produce the next base.
 
 use std::io::Write;
+use std::ops::RangeInclusive;
 
 use futures::StreamExt;
 use kelson_storage::archive::Records;
@@ -11,7 +12,7 @@ use kelson_storage::etcd::{KeyFilter, Merge};
 
 use super::list;
 use super::source::{self, Source, TIMELINE};
-use crate::common::arguments::Arguments;
+use crate::common::arguments::{Arguments, invalid};
 use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, IDENTITY};
 use crate::common::output::CommandError;
@@ -20,6 +21,7 @@ use kelson_member::archive::catalog::{Catalog, Listing};
 use kelson_member::archive::name::{self, Base, Content, File};
 use kelson_member::archive::reader::{ReadError, Reader};
 use kelson_member::archive::route::{Route, Target};
+use kelson_member::archive::time;
 use kelson_member::base::envelope::NO_MATCHING_KEY;
 
 #[rustfmt::skip]
@@ -33,7 +35,9 @@ pub(super) const COMMAND: Command = Command {
     flags: &[&[
         TIMELINE,
         IDENTITY,
-        Flag::switch("allow-gaps", "false", "Exit 0 despite gaps, such as the one that a crash of all members leaves."),
+        Flag::value("allow-gap", "", "FROM..TO: exit 0 despite a gap between these two times, such as the one that a crash of \
+            all members leaves. It may be repeated."),
+        Flag::switch("allow-gaps", "false", "Exit 0 despite any gap."),
     ]],
     run,
 };
@@ -53,6 +57,8 @@ struct Check<'a> {
 
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let allows_gaps = arguments.is_set("allow-gaps")?;
+    let known_gaps = arguments.all_given("allow-gap").into_iter().map(parse_gap);
+    let known_gaps = known_gaps.collect::<Result<Vec<_>, _>>()?;
     let source = Source::open(arguments, std::env::temp_dir())?;
     let mut is_sound = true;
     for listing in source.timelines() {
@@ -91,12 +97,38 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         }
         list::write_findings(output, listing)?;
         let is_readable = check.damaged_files.is_empty() && undecryptable_files.is_empty();
-        is_sound &= is_readable && !listing.bases.is_empty() && (allows_gaps || gap_count == 0);
+        is_sound &= is_readable && !listing.bases.is_empty();
+        for (before, after) in (0..listing.links.len()).filter_map(|link| listing.gap_before(link)) {
+            let is_known = |known: &RangeInclusive<u64>| {
+                known.contains(&before.time_ms) && known.contains(&after.time_ms)
+            };
+            if !allows_gaps && !known_gaps.iter().any(is_known) {
+                let times = [
+                    before.time_ms.min(after.time_ms),
+                    before.time_ms.max(after.time_ms),
+                ];
+                let [from, to] = times.map(time::format);
+                writeln!(
+                    output,
+                    "  once you know the cause of this gap, accept it with --allow-gap {from}..{to}"
+                )?;
+                is_sound = false;
+            }
+        }
     }
     output.flush()?;
     is_sound
         .then_some(())
         .ok_or_else(|| CommandError::Failed("some times cannot be restored".to_owned()))
+}
+
+/// Parses a value of `--allow-gap` into Unix milliseconds.
+fn parse_gap(text: &str) -> Result<RangeInclusive<u64>, CommandError> {
+    let (from, to) = (text.split_once(".."))
+        .ok_or_else(|| invalid("allow-gap", text, "expected two times, as in FROM..TO"))?;
+    let [from, to] = [from, to]
+        .map(|part| time::parse(part, source::now_ms()).map_err(|why| invalid("allow-gap", text, &why)));
+    Ok(from?..=to?)
 }
 
 /// Writes a line for each of the `damaged_files` of `listing`. If the intact files cannot restore the moment
@@ -118,7 +150,7 @@ fn write_damage(
     for (file, error) in damaged_files {
         let end_of_file = match file.content {
             Content::Base(base) => Target::Time(base.at.time_ms),
-            Content::Segment(span) => Target::EndOf(span),
+            Content::Segment(span) | Content::Tail(span) => Target::EndOf(span),
         };
         let why_unrestorable = Route::find(&intact_catalog, &id, end_of_file).err();
         match why_unrestorable {

@@ -16,6 +16,7 @@ pub(crate) const DEFINITIONS: &[u8] = b"apiextensions.k8s.io/customresourcedefin
 pub(crate) const SECRETS: &[u8] = b"secrets/";
 pub(crate) const CONFIG_MAPS: &[u8] = b"configmaps/";
 pub(crate) const ENDPOINT_SLICES: &[u8] = b"endpointslices/";
+pub(crate) const EVENTS: &[u8] = b"events/";
 pub(crate) const PODS: &[u8] = b"pods/";
 pub(crate) const ACCOUNTS: &[u8] = b"serviceaccounts/";
 pub(crate) const CLAIMS: &[u8] = b"persistentvolumeclaims/";
@@ -129,6 +130,11 @@ impl Root {
 
     pub(crate) fn namespace_key(&self, name: &[u8]) -> Vec<u8> {
         [&self.0, NAMESPACES, name].concat()
+    }
+
+    /// Returns the key of the Lease that the active kube-controller-manager renews.
+    pub(crate) fn controller_manager_lease(&self) -> Vec<u8> {
+        [&self.0, &b"leases/kube-system/kube-controller-manager"[..]].concat()
     }
 
     /// Returns the prefix of the keys of all CRDs.

@@ -1,5 +1,6 @@
 //! What the subcommands know about the keys and values that kube-apiserver writes.
 
+mod compression;
 pub(crate) mod deletions;
 pub(crate) mod keys;
 pub(crate) mod kinds;

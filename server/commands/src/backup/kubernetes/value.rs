@@ -3,13 +3,15 @@
 //!
 //! Built-in objects are in protobuf: [`PROTOBUF`], and then an envelope with the API version and the object.
 //! Source: `Unknown` in `k8s.io/apimachinery/pkg/runtime/generated.proto`. CRDs and their objects are in
-//! JSON. Any bytes are accepted.
+//! JSON. Either may be compressed. Any bytes are accepted.
 
 use std::collections::BTreeSet;
 
 use prost::Message;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+
+use super::compression::{COMPRESSED, inflated};
 
 /// How a value begins that kube-apiserver has encrypted. `PROVIDER:VERSION:KEY_NAME:` follows.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
@@ -42,11 +44,12 @@ impl<'a> Form<'a> {
         if let Some(name) = encryption_key(value) {
             return Self::Encrypted(&name[ENCRYPTED.len()..name.len() - 1]);
         }
+        let value = &*inflated(value);
         let version = match value.strip_prefix(PROTOBUF) {
             Some(envelope) => protobuf_version(envelope),
             None => json_version(value),
         };
-        let mut beginnings = [ENCRYPTED, PROTOBUF, CBOR].into_iter();
+        let mut beginnings = [ENCRYPTED, PROTOBUF, CBOR, COMPRESSED].into_iter();
         match version {
             Some(version) if !version.is_empty() => Self::Plain(version),
             _ if beginnings.any(|beginning| value.starts_with(beginning)) => Self::Unreadable,
@@ -62,7 +65,7 @@ pub(crate) enum Phase {
     Active,
     /// The object is marked for deletion: it has a `metadata.deletionTimestamp`.
     Terminating,
-    /// The value is encrypted, or in CBOR.
+    /// The value is encrypted, in CBOR, or cannot be inflated.
     Unreadable,
     /// The value has no metadata that can be decoded.
     Unknown,
@@ -70,11 +73,17 @@ pub(crate) enum Phase {
 
 impl Phase {
     pub(crate) fn of(value: &[u8]) -> Self {
-        if value.starts_with(ENCRYPTED) || value.starts_with(CBOR) {
+        let value = &*inflated(value);
+        if [ENCRYPTED, CBOR, COMPRESSED]
+            .iter()
+            .any(|beginning| value.starts_with(beginning))
+        {
             return Self::Unreadable;
         }
         let is_marked = match value.strip_prefix(PROTOBUF) {
-            Some(envelope) => protobuf_is_marked(envelope),
+            Some(envelope) => {
+                protobuf_metadata(envelope).map(|metadata| metadata.deletion_timestamp.is_some())
+            }
             None => json_is_marked(value),
         };
         match is_marked {
@@ -87,6 +96,7 @@ impl Phase {
     /// As [`Phase::of`], for a namespace. If its metadata cannot be decoded, the text of its `status.phase`
     /// decides.
     pub(crate) fn of_namespace(value: &[u8]) -> Self {
+        let value = &*inflated(value);
         let has = |part: &[u8]| value.windows(part.len()).any(|window| window == part);
         match Self::of(value) {
             Self::Unknown if has(b"\x0a\x0bTerminating") || has(br#""phase":"Terminating""#) => {
@@ -99,7 +109,9 @@ impl Phase {
 
 /// Whether only kube-apiserver would write `value`.
 pub(crate) fn is_object(value: &[u8]) -> bool {
-    value.starts_with(PROTOBUF) || value.starts_with(ENCRYPTED)
+    [PROTOBUF, ENCRYPTED, COMPRESSED]
+        .iter()
+        .any(|beginning| value.starts_with(beginning))
 }
 
 /// Returns the beginning of `value` that names the key with which kube-apiserver has encrypted it.
@@ -173,7 +185,13 @@ fn protobuf_version(envelope: &[u8]) -> Option<Vec<u8>> {
     Some(Envelope::decode(envelope).ok()?.type_meta?.api_version)
 }
 
-fn protobuf_is_marked(envelope: &[u8]) -> Option<bool> {
+#[derive(Message)]
+struct ProtobufMetadata {
+    #[prost(bytes = "vec", optional, tag = "9")]
+    deletion_timestamp: Option<Vec<u8>>,
+}
+
+fn protobuf_metadata(envelope: &[u8]) -> Option<ProtobufMetadata> {
     #[derive(Message)]
     struct Envelope {
         #[prost(message, tag = "2")]
@@ -182,15 +200,9 @@ fn protobuf_is_marked(envelope: &[u8]) -> Option<bool> {
     #[derive(Message)]
     struct Object {
         #[prost(message, tag = "1")]
-        metadata: Option<Metadata>,
+        metadata: Option<ProtobufMetadata>,
     }
-    #[derive(Message)]
-    struct Metadata {
-        #[prost(bytes = "vec", optional, tag = "9")]
-        deletion_timestamp: Option<Vec<u8>>,
-    }
-    let metadata = Envelope::decode(envelope).ok()?.object?.metadata?;
-    Some(metadata.deletion_timestamp.is_some())
+    Envelope::decode(envelope).ok()?.object?.metadata
 }
 
 /// Returns an empty version for a JSON object without one.
@@ -221,6 +233,18 @@ fn json_is_marked(value: &[u8]) -> Option<bool> {
     )
 }
 
+/// Returns when the object in `value` was marked for deletion, in Unix seconds by kube-apiserver's clock. It
+/// reads only protobuf, in which namespaces are stored.
+pub(crate) fn deletion_time(value: &[u8]) -> Option<u64> {
+    #[derive(Message)]
+    struct Time {
+        #[prost(uint64, tag = "1")]
+        seconds: u64,
+    }
+    let metadata = protobuf_metadata(inflated(value).strip_prefix(PROTOBUF)?)?;
+    Some(Time::decode(&metadata.deletion_timestamp?[..]).ok()?.seconds)
+}
+
 /// Decodes the object in `value`, whether it is stored in protobuf or in JSON.
 pub(super) fn decode<T: Message + Default + DeserializeOwned>(value: &[u8]) -> Option<T> {
     #[derive(Message)]
@@ -228,13 +252,15 @@ pub(super) fn decode<T: Message + Default + DeserializeOwned>(value: &[u8]) -> O
         #[prost(bytes = "vec", tag = "2")]
         object: Vec<u8>,
     }
+    let value = &*inflated(value);
     match value.strip_prefix(PROTOBUF) {
         Some(envelope) => T::decode(&Envelope::decode(envelope).ok()?.object[..]).ok(),
         None => json_object(value),
     }
 }
 
-pub(super) fn json_object<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Option<T> {
+pub(super) fn json_object<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+    let value = &*inflated(value);
     // serde would also take an array for a struct.
     let is_object = value.trim_ascii_start().starts_with(b"{");
     is_object.then(|| serde_json::from_slice(value).ok())?

@@ -1,4 +1,5 @@
-//! [`Cluster`]: the reads and guarded writes of `put-back`, as an ordinary client of Kelson or etcd.
+//! [`Cluster`]: the reads and guarded writes of `put-back` and `undo`, as an ordinary client of Kelson or
+//! etcd.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -59,22 +60,28 @@ pub(super) struct Record {
     pub mod_revision: i64,
 }
 
-/// A put that takes effect only if its key has not changed.
-pub(super) struct GuardedPut {
+/// A put or a deletion that takes effect only if its key has not changed.
+pub(super) struct GuardedWrite {
     pub key: Bytes,
-    pub value: Bytes,
+    /// `None` deletes the key.
+    pub value: Option<Bytes>,
     /// The mod revision that the key must have; 0 if the key must not exist.
     pub mod_revision: i64,
 }
 
+/// Returns the cluster's revision after `txn`.
+pub(super) fn revision_of(txn: &pb::TxnResponse) -> u64 {
+    (txn.header.as_ref()).map_or(0, |header| header.revision.cast_unsigned())
+}
+
 /// A connection, and the limits of a transaction that the member has accepted so far.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     client: Blocking,
     keys_max: usize,
 }
 
 impl Cluster {
-    pub(super) fn new(client: Blocking) -> Self {
+    pub(crate) fn new(client: Blocking) -> Self {
         Self {
             client,
             keys_max: KEYS_MAX,
@@ -88,6 +95,14 @@ impl Cluster {
             Some(*total)
         });
         totals.take_while(|total| *total <= BYTES_MAX).count().max(1)
+    }
+
+    /// Returns the current revision.
+    pub(crate) fn revision(&mut self) -> Result<u64, CommandError> {
+        let Batch::Done(txn) = self.txn(Vec::new(), Vec::new())? else {
+            unreachable!("an empty transaction fails instead");
+        };
+        Ok(revision_of(&txn))
     }
 
     /// Returns the value of `key`, or `None` if the key does not exist.
@@ -164,9 +179,9 @@ impl Cluster {
     }
 
     /// Makes all `writes` in one transaction. Its `succeeded` is false if one of the keys has changed.
-    pub(super) fn put(&mut self, writes: Vec<GuardedPut>) -> Result<Batch<pb::TxnResponse>, CallError> {
-        let compares_and_puts = writes.into_iter().map(|write| {
-            let GuardedPut {
+    pub(super) fn write(&mut self, writes: Vec<GuardedWrite>) -> Result<Batch<pb::TxnResponse>, CallError> {
+        let guarded = writes.into_iter().map(|write| {
+            let GuardedWrite {
                 key,
                 value,
                 mod_revision,
@@ -178,17 +193,21 @@ impl Cluster {
                 target_union: Some(TargetUnion::ModRevision(mod_revision)),
                 ..Default::default()
             };
-            (
-                compare,
-                Request::RequestPut(pb::PutRequest {
+            let request = match value {
+                Some(value) => Request::RequestPut(pb::PutRequest {
                     key,
                     value,
                     ..Default::default()
                 }),
-            )
+                None => Request::RequestDeleteRange(pb::DeleteRangeRequest {
+                    key,
+                    ..Default::default()
+                }),
+            };
+            (compare, request)
         });
-        let (compares, puts) = compares_and_puts.unzip();
-        self.txn(compares, puts)
+        let (compares, requests) = guarded.unzip();
+        self.txn(compares, requests)
     }
 
     /// Whether `wanted` accepts the value of any key with `prefix`.

@@ -26,6 +26,7 @@ pub(super) fn check(
     cluster: &mut Cluster,
     findings: &mut Findings,
 ) -> Result<(), CommandError> {
+    let keep = findings.keep;
     let written_keys: BTreeSet<_> = steps
         .iter()
         .filter(|step| step.writes())
@@ -48,7 +49,7 @@ pub(super) fn check(
         {
             findings.hazards.push(format!(
                 "{} lacks the version {} of objects that would be written, so every list of them would fail; add that version \
-                 to the CRD, and give --skip-existing",
+                 to the CRD, and {keep}",
                 escape(&definition),
                 escape(version)
             ));
@@ -57,7 +58,8 @@ pub(super) fn check(
     for step in steps.iter().filter(|step| step.action == Action::Replace) {
         if let Some(objects_prefix) = root.objects_defined_by(&step.key) {
             let crd_versions = defined_versions(&value_of(merge, &step.key)?);
-            let hazard = hazard_of_replacement(step, crd_versions, &objects_prefix, &written_keys, cluster);
+            let hazard =
+                hazard_of_replacement(step, crd_versions, &objects_prefix, &written_keys, keep, cluster);
             findings.hazards.extend(hazard.unwrap_or_else(|error| {
                 Some(format!(
                     "cannot check the objects under {}: {error}",
@@ -113,6 +115,7 @@ fn hazard_of_replacement(
     crd_versions: Option<BTreeSet<Vec<u8>>>,
     objects_prefix: &[u8],
     written_keys: &BTreeSet<&[u8]>,
+    keep: &str,
     cluster: &mut Cluster,
 ) -> Result<Option<String>, CommandError> {
     let definition = escape(&step.key);
@@ -138,7 +141,7 @@ fn hazard_of_replacement(
     Ok(cluster.has_pair(objects_prefix, loses_its_version)?.then(|| {
         format!(
             "the cluster has objects in a version that the old {definition} lacks, so every list of them would fail; add the old \
-             versions to the present CRD, and give --skip-existing"
+             versions to the present CRD, and {keep}"
         )
     }))
 }

@@ -7,7 +7,7 @@ use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
-use super::plan::{Step, value_of};
+use super::plan::{Action, Step, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::value::{encryption_key, is_object};
 use crate::common::output::CommandError;
@@ -37,6 +37,10 @@ pub(super) fn check(
             first_key_outside_root = first_key_outside_root.or(Some(&step.key));
         }
     }
+    let is_unchecked =
+        |step: &&Step| step.action == Action::Delete && step.is_object && !root.contains(&step.key);
+    let first_key_outside_root =
+        first_key_outside_root.or(steps.iter().find(is_unchecked).map(|step| &step.key));
     for (resource, key_name) in forms {
         let hazard = match key_name {
             Some(name) => hazard_of_encrypted(cluster, resource, &name),

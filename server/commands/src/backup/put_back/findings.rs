@@ -4,8 +4,9 @@
 const LINES_MAX: usize = 10;
 
 /// What the user should know before a plan is applied. Each finding is one line.
-#[derive(Default)]
 pub(super) struct Findings {
+    /// The words that tell how to make this command leave a key in the cluster as it is.
+    pub keep: &'static str,
     pub warnings: Vec<String>,
     /// What would make the writes useless or harmful to a Kubernetes cluster. Only `--force` writes despite a
     /// hazard.
@@ -13,6 +14,14 @@ pub(super) struct Findings {
 }
 
 impl Findings {
+    pub(super) fn new(keep: &'static str) -> Self {
+        Self {
+            keep,
+            warnings: Vec::new(),
+            hazards: Vec::new(),
+        }
+    }
+
     pub(super) fn add(&mut self, is_hazard: bool, finding: String) {
         match is_hazard {
             true => self.hazards.push(finding),

@@ -115,12 +115,13 @@ fn check_readable(
         Selection::Namespace { .. } => false,
         _ => orphan_keys.len() == steps.iter().filter(|step| step.writes()).count(),
     };
-    let mut found = Findings::default();
+    let keep = findings.keep;
+    let mut found = Findings::new(keep);
     for loss in &losses {
         if let Bond::Claim { is_retained } = loss.bond {
             found
                 .hazards
-                .extend(hazard_of_volume(loss, is_retained, outlook)?);
+                .extend(hazard_of_volume(loss, is_retained, keep, outlook)?);
             continue;
         }
         let Written {
@@ -129,7 +130,7 @@ fn check_readable(
         // An operator's finalizer deletes what the object stands for, which a newer object may be using.
         let has_cleanup = *has_finalizer && root.definition_of(&step.key).is_some();
         let is_costly = undoes_request || step.action == Action::Replace || has_cleanup;
-        let mut finding = describe(loss);
+        let mut finding = describe(loss, keep);
         if has_cleanup && loss.is_fatal() && !undoes_request {
             finding += "; to leave it out, select only the other keys with --exact";
         }
@@ -205,7 +206,7 @@ fn find_losses<'a>(objects: &'a [Written<'a>], outlook: &mut Outlook<'_>) -> any
 }
 
 /// Returns the finding for an object that lacks its owner or its service account.
-fn describe(loss: &Loss<'_>) -> String {
+fn describe(loss: &Loss<'_>, keep: &str) -> String {
     let Loss {
         object, target, fate, ..
     } = loss;
@@ -219,7 +220,7 @@ fn describe(loss: &Loss<'_>) -> String {
                 escape(target.uid.as_bytes())
             );
         }
-        (_, Action::Replace) => "give --skip-existing to keep the present object",
+        (_, Action::Replace) => &format!("{keep} to keep the present object"),
         (Fate::Missing, _) => "put the owner back first, or in the same command",
         _ if loss.bond == Bond::Account => "create a new token instead",
         _ => {
@@ -237,6 +238,7 @@ fn describe(loss: &Loss<'_>) -> String {
 fn hazard_of_volume(
     loss: &Loss<'_>,
     is_retained: bool,
+    keep: &str,
     outlook: &mut Outlook<'_>,
 ) -> anyhow::Result<Option<String>> {
     let step = loss.object.step;
@@ -244,7 +246,7 @@ fn hazard_of_volume(
     let name_of = |claim: &Reference| escape(format!("{}/{}", claim.namespace, claim.name).as_bytes());
     if !is_retained {
         let advice = match (step.action, loss.fate) {
-            (Action::Replace, _) => "give --skip-existing to keep the present volume",
+            (Action::Replace, _) => &format!("{keep} to keep the present volume"),
             (_, Fate::Missing) => "put the claim back first, or in the same command",
             _ => {
                 "leave the volume out, or set its reclaim policy to Retain after the write and before the controllers start"
@@ -267,7 +269,7 @@ fn hazard_of_volume(
     let is_in_use = matches!(outlook.fate(&claim)?, Fate::Stays | Fate::Unknown);
     Ok(is_in_use.then(|| {
         format!(
-            "the claim {} would lose {key}, which belonged to another claim then; give --skip-existing to keep the present volume",
+            "the claim {} would lose {key}, which belonged to another claim then; {keep} to keep the present volume",
             name_of(&claim)
         )
     }))

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
-use super::plan::{Step, value_of};
+use super::plan::{Action, Step, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::kinds::Resource;
 use crate::backup::kubernetes::references::{Reference, uid_of};
@@ -46,6 +46,7 @@ pub(super) struct Outlook<'a> {
     pub root: &'a Root,
     pub cluster: &'a mut Cluster,
     written_keys: HashSet<&'a [u8]>,
+    deleted_keys: HashSet<&'a [u8]>,
     /// The keys of all CRDs, once they have been needed.
     definition_keys: Option<BTreeSet<Bytes>>,
     /// The resources that CRDs define, by their API group.
@@ -57,7 +58,9 @@ pub(super) struct Outlook<'a> {
 impl<'a> Outlook<'a> {
     pub(super) fn new(merge: &'a Merge, steps: &'a [Step], root: &'a Root, cluster: &'a mut Cluster) -> Self {
         let written_steps = steps.iter().filter(|step| step.writes());
+        let deleted_steps = steps.iter().filter(|step| step.action == Action::Delete);
         Self {
+            deleted_keys: deleted_steps.map(|step| &step.key[..]).collect(),
             merge,
             root,
             cluster,
@@ -70,6 +73,10 @@ impl<'a> Outlook<'a> {
 
     pub(super) fn is_written(&self, key: &[u8]) -> bool {
         self.written_keys.contains(key)
+    }
+
+    pub(super) fn is_deleted(&self, key: &[u8]) -> bool {
+        self.deleted_keys.contains(key)
     }
 
     /// Reads the targets of `references` in batches, so that [`Self::fate`] needs no call for each.
@@ -160,6 +167,7 @@ impl<'a> Outlook<'a> {
             visitor(key, Some(&value_of(self.merge, key)?));
         }
         Ok(self.cluster.visit(&other_keys, |key, record| {
+            let record = record.filter(|_| !self.deleted_keys.contains(&key[..]));
             visitor(key, record.as_ref().map(|record| &record.value[..]));
         })?)
     }

@@ -1,16 +1,13 @@
-//! The plan of `put-back`: what is to be done about each selected key, and doing it.
-
-use std::io::Write;
+//! The plan of `put-back` and `undo`: what is to be done about each selected key, and doing it.
 
 use bytes::Bytes;
 use kelson_storage::etcd::Merge;
 use kelson_storage::key_value::KeyValue;
 
-use super::cluster::{Batch, Cluster, GuardedPut, Record};
-use super::selection::Selection;
+use super::cluster::{Batch, Cluster, GuardedWrite, Record, revision_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::references::uid_of;
-use crate::backup::kubernetes::value::Phase;
+use crate::backup::kubernetes::value::{Phase, is_object};
 use crate::common::output::CommandError;
 use crate::common::progress;
 use kelson_member::base::key_text::escape;
@@ -23,6 +20,7 @@ const OPERATION_BYTES: usize = 64;
 pub(super) enum Action {
     Create,
     Replace,
+    Delete,
     Skip,
     /// The key exists with another value, and no flag says what to do.
     Conflict,
@@ -31,12 +29,29 @@ pub(super) enum Action {
     Leased,
 }
 
+impl Action {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::Replace => "replace",
+            Self::Delete => "delete",
+            Self::Skip => "skip",
+            Self::Conflict => "conflict",
+            Self::Unchanged => "unchanged",
+            Self::Leased => "leased",
+        }
+    }
+}
+
 /// One selected key.
 pub(super) struct Step {
     pub key: Bytes,
-    /// The size of the key's guarded put in a transaction.
-    bytes: usize,
-    create_revision: i64,
+    /// The size of the key's guarded write in a transaction.
+    pub bytes: usize,
+    /// The create revision in the backup; 0 if the key did not exist then.
+    pub create_revision: i64,
+    /// Whether the key had a lease in the backup.
+    pub had_lease: bool,
     pub action: Action,
     /// The mod revision in the cluster; 0 if the key does not exist.
     expected_mod_revision: i64,
@@ -44,11 +59,13 @@ pub(super) struct Step {
     pub phase: Phase,
     /// The phase of the key's value in the cluster, if the key exists there.
     pub present_phase: Option<Phase>,
-    /// The object that the step replaces, if that is another object of the same name.
+    /// Whether only kube-apiserver would write the key's value in the cluster.
+    pub is_object: bool,
+    /// The object that the step deletes, or that it replaces by another object of the same name.
     pub successor: Option<Successor>,
 }
 
-/// An object in the cluster that was created under the name of a deleted one.
+/// An object in the cluster that the backup does not have, although it may have one of that name.
 pub(super) struct Successor {
     /// `None` if the object is encrypted.
     pub uid: Option<String>,
@@ -56,8 +73,36 @@ pub(super) struct Successor {
 }
 
 impl Step {
+    /// Returns the step for `kv` of the backup. A key that did not exist then has only its name in `kv`.
+    pub(super) fn new(kv: &KeyValue<'_>, root: &Root) -> Self {
+        Self {
+            key: Bytes::copy_from_slice(kv.key),
+            // The key is sent twice: in the comparison and in the write.
+            bytes: OPERATION_BYTES + 2 * kv.key.len() + kv.value.len(),
+            create_revision: kv.create_revision,
+            had_lease: kv.lease != 0,
+            action: Action::Unchanged,
+            expected_mod_revision: 0,
+            phase: phase_of(root, kv.key, kv.value),
+            present_phase: None,
+            is_object: false,
+            successor: None,
+        }
+    }
+
+    /// Whether the key existed in the backup.
+    pub(super) fn existed(&self) -> bool {
+        self.create_revision != 0
+    }
+
+    /// Whether the step puts a value.
     pub(super) fn writes(&self) -> bool {
         matches!(self.action, Action::Create | Action::Replace)
+    }
+
+    /// Whether the step puts a value, or deletes its key.
+    pub(super) fn changes(&self) -> bool {
+        self.writes() || self.action == Action::Delete
     }
 
     /// Returns the object in `present`, if it is not the one whose value in the backup is `old_value`.
@@ -66,6 +111,7 @@ impl Step {
         let is_encrypted = self.phase == Phase::Unreadable || self.present_phase == Some(Phase::Unreadable);
         let is_another = match (uid_of(old_value), &uid) {
             (Some(old_uid), Some(uid)) => old_uid != *uid,
+            _ if !self.existed() => self.present_phase != Some(Phase::Unknown),
             // A key that was never deleted still has the same object.
             _ => is_encrypted && self.create_revision != present.create_revision,
         };
@@ -76,113 +122,71 @@ impl Step {
     }
 }
 
-/// Compares the selected keys of `merge` with the cluster's. The steps are in the order of creation, so
-/// owners precede what they own.
-pub(super) fn make(
+fn phase_of(root: &Root, key: &[u8], value: &[u8]) -> Phase {
+    match root.is_namespace(key) {
+        true => Phase::of_namespace(value),
+        false => Phase::of(value),
+    }
+}
+
+pub(super) fn count(steps: &[Step], action: Action) -> usize {
+    steps.iter().filter(|step| step.action == action).count()
+}
+
+/// Reads the keys of `steps` from the cluster, and lets `decide` choose each action. It gets the step, the
+/// key's value in the backup, and its record in the cluster.
+pub(super) fn compare(
+    mut steps: &mut [&mut Step],
     merge: &Merge,
     cluster: &mut Cluster,
     root: &Root,
-    selection: &Selection,
-    on_difference: Action,
-) -> Result<Vec<Step>, CommandError> {
-    let phase_of = |key: &[u8], value: &[u8]| match root.is_namespace(key) {
-        true => Phase::of_namespace(value),
-        false => Phase::of(value),
-    };
-    let spinner = progress::spinner("planning");
-    let mut steps = Vec::with_capacity(merge.key_count());
-    for record in merge.records() {
-        let record = record.map_err(scratch_failed)?;
-        let kv = KeyValue::decode(&record).unwrap_or_default();
-        if !selection.has(root, kv.key) {
-            continue;
-        }
-        steps.push(Step {
-            key: Bytes::copy_from_slice(kv.key),
-            // The key is sent twice: in the comparison and in the put.
-            bytes: OPERATION_BYTES + 2 * kv.key.len() + kv.value.len(),
-            create_revision: kv.create_revision,
-            action: if kv.lease == 0 {
-                Action::Create
-            } else {
-                Action::Leased
-            },
-            expected_mod_revision: 0,
-            phase: phase_of(kv.key, kv.value),
-            present_phase: None,
-            successor: None,
-        });
-    }
-    steps.sort_by_key(|step| step.create_revision);
-    drop(spinner);
-    let mut unleased_steps: Vec<_> = steps
-        .iter_mut()
-        .filter(|step| step.action != Action::Leased)
-        .collect();
-    let mut bar = progress::bar(
-        "comparing",
-        unleased_steps.iter().map(|step| step.bytes as u64).sum(),
-    );
-    let mut remaining_steps = &mut unleased_steps[..];
+    mut decide: impl FnMut(&Step, Option<&[u8]>, Option<&Record>) -> Action,
+) -> Result<(), CommandError> {
+    let mut bar = progress::bar("comparing", steps.iter().map(|step| step.bytes as u64).sum());
     let mut done_bytes = 0;
-    while !remaining_steps.is_empty() {
-        let length = cluster.batch_length(remaining_steps.iter().map(|step| step.bytes));
-        let keys = remaining_steps[..length]
-            .iter()
-            .map(|step| step.key.clone())
-            .collect();
+    while !steps.is_empty() {
+        let length = cluster.batch_length(steps.iter().map(|step| step.bytes));
+        let keys = steps[..length].iter().map(|step| step.key.clone()).collect();
         let Batch::Done(records) = cluster.get(keys)? else {
             // `cluster` has lowered its batch length, so the retry sends fewer keys.
             continue;
         };
-        for (step, record) in remaining_steps.iter_mut().zip(records) {
+        for (step, record) in steps.iter_mut().zip(records) {
             done_bytes += step.bytes as u64;
+            let old_value = value_of(merge, &step.key)?;
+            step.action = decide(step, step.existed().then_some(&old_value), record.as_ref());
             if let Some(record) = record {
-                step.present_phase = Some(phase_of(&step.key, &record.value));
-                let old_value = value_of(merge, &step.key)?;
-                let is_same = record.lease == 0 && record.value == old_value;
-                step.action = if is_same { Action::Unchanged } else { on_difference };
+                step.present_phase = Some(phase_of(root, &step.key, &record.value));
+                step.is_object = is_object(&record.value);
                 step.expected_mod_revision = record.mod_revision;
-                if step.action == Action::Replace && root.contains(&step.key) {
+                if step.changes() && root.contains(&step.key) {
                     step.successor = step.successor_in(&record, &old_value);
                 }
             }
         }
-        remaining_steps = &mut remaining_steps[length..];
+        steps = &mut steps[length..];
         bar(done_bytes);
     }
-    Ok(steps)
+    Ok(())
 }
 
-pub(super) fn print(output: &mut dyn Write, steps: &[Step], moment: &str) -> std::io::Result<()> {
-    writeln!(output, "from {moment}:")?;
-    for step in steps {
-        let action = match step.action {
-            Action::Create => "create",
-            Action::Replace => "replace",
-            Action::Skip => "skip",
-            Action::Conflict => "conflict",
-            Action::Unchanged => "unchanged",
-            Action::Leased => "leased",
-        };
-        writeln!(output, "{action}\t{}", escape(&step.key))?;
-    }
-    output.flush()
-}
-
-/// Writes the keys of `steps` that are to be written, each guarded by what the plan has seen.
-pub(super) fn write(merge: &Merge, steps: &[Step], cluster: &mut Cluster) -> Result<(), CommandError> {
-    let steps: Vec<_> = steps.iter().filter(|step| step.writes()).collect();
+/// Carries out `steps` in their order, each guarded by what the plan has seen. Returns the revision of each
+/// transaction. `repeat` tells the user how to continue after a failure.
+pub(super) fn write(
+    merge: &Merge,
+    steps: &[&Step],
+    cluster: &mut Cluster,
+    repeat: &str,
+) -> Result<Vec<u64>, CommandError> {
     let mut bar = progress::bar("writing", steps.iter().map(|step| step.bytes as u64).sum());
-    let mut written_keys = 0;
-    let mut done_bytes = 0;
+    let (mut written_keys, mut done_bytes, mut revisions) = (0, 0, Vec::new());
     while written_keys < steps.len() {
         let remaining_steps = &steps[written_keys..];
         let batch = &remaining_steps[..cluster.batch_length(remaining_steps.iter().map(|step| step.bytes))];
         let writes = batch.iter().map(|step| {
-            Ok(GuardedPut {
+            Ok(GuardedWrite {
                 key: step.key.clone(),
-                value: value_of(merge, &step.key)?,
+                value: step.writes().then(|| value_of(merge, &step.key)).transpose()?,
                 mod_revision: step.expected_mod_revision,
             })
         });
@@ -190,14 +194,15 @@ pub(super) fn write(merge: &Merge, steps: &[Step], cluster: &mut Cluster) -> Res
             let first = escape(&batch[0].key);
             let total = steps.len();
             CommandError::Failed(format!(
-                "stopped at {first}, after {written_keys} of {total} keys: {why}; it is safe to repeat the command"
+                "stopped at {first}, after {written_keys} of {total} keys: {why}; {repeat}"
             ))
         };
         match cluster
-            .put(writes.collect::<Result<_, CommandError>>()?)
+            .write(writes.collect::<Result<_, CommandError>>()?)
             .map_err(|error| stop_error(error.to_string()))?
         {
             Batch::Done(txn) if txn.succeeded => {
+                revisions.push(revision_of(&txn));
                 written_keys += batch.len();
                 done_bytes += batch.iter().map(|step| step.bytes as u64).sum::<u64>();
                 bar(done_bytes);
@@ -211,7 +216,7 @@ pub(super) fn write(merge: &Merge, steps: &[Step], cluster: &mut Cluster) -> Res
             Batch::TooLarge => {}
         }
     }
-    Ok(())
+    Ok(revisions)
 }
 
 /// Returns the value of `key` in the backup. The value is empty if `merge` lacks the key.

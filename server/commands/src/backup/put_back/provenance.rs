@@ -58,9 +58,8 @@ pub(super) fn check(
     };
     if is_foreign && objects().any(|step| step.key == key && step.action == Action::Replace) {
         findings.hazards.push(format!(
-            "{} would get the uid of another cluster, and no later check could tell the two apart; give --skip-existing, or \
-             select only other keys",
-            escape(&key)
+            "{} would get the uid of another cluster, and no later check could tell the two apart; {} to keep it",
+ escape(&key), findings.keep
         ));
     }
     for step in objects().filter(|step| step.phase == Phase::Unreadable) {

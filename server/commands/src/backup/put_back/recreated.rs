@@ -1,8 +1,9 @@
-//! Finds what the cluster would lose if `--replace` gave a recreated object its old uid back.
+//! Finds what the cluster would lose if `--replace` gave a recreated object its old uid back, or if `undo`
+//! deleted an object. This file calls both *recreated*.
 //!
-//! To Kubernetes, that deletes the present object and creates another. It is a hazard only if something
-//! depends on the present object, so this check reads the objects that can: those in the same namespace and
-//! the volumes, or all objects if the recreated one has no namespace.
+//! To Kubernetes, a new uid deletes the present object and creates another. That is a hazard only if
+//! something depends on the present object, so this check reads the objects that can: those in the same
+//! namespace and the volumes, or all objects if the recreated one has no namespace.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -23,9 +24,7 @@ use kelson_member::base::key_text::escape;
 /// hazard.
 const PASSIVE: [&[u8]; 3] = [CONFIG_MAPS, SECRETS, DEFINITIONS];
 
-const ADVICE: &str = "give --skip-existing to keep the present object, or select only other keys";
-
-/// The replaced objects whose uid changes, by their keys.
+/// The objects whose uid changes or that are deleted, by their keys.
 type Recreated<'a> = BTreeMap<&'a [u8], &'a Successor>;
 
 /// What the change of a uid costs, the worst first.
@@ -41,7 +40,8 @@ enum Cost {
 }
 
 impl Cost {
-    /// Returns the words that follow "its old uid". `victim` is the key of the object that is affected.
+    /// Returns the words that follow "its old uid" or "its deletion". `victim` is the key of the object that
+    /// is affected.
     fn describe(self, victim: &[u8]) -> String {
         let victim = escape(victim);
         match self {
@@ -59,7 +59,7 @@ impl Cost {
     }
 }
 
-/// Checks the objects that `steps` replace by one with another uid.
+/// Checks the objects that `steps` delete, or replace by one with another uid.
 pub(super) fn check(steps: &[Step], outlook: &mut Outlook<'_>, findings: &mut Findings) {
     let root = outlook.root;
     let recreated: Recreated<'_> = steps
@@ -69,24 +69,26 @@ pub(super) fn check(steps: &[Step], outlook: &mut Outlook<'_>, findings: &mut Fi
     if recreated.is_empty() {
         return;
     }
-    let accounts: Vec<_> = (recreated.keys().filter(|key| root.belongs_to(key, ACCOUNTS))).collect();
+    let keep = findings.keep;
+    let is_account = |key: &&&[u8]| root.belongs_to(key, ACCOUNTS) && !outlook.is_deleted(key);
+    let accounts: Vec<_> = recreated.keys().filter(is_account).collect();
     if let Some(first) = accounts.first() {
         findings.warnings.push(format!(
-            "recreated service accounts, whose present tokens become invalid unless you give --skip-existing: {}, such as {}",
+            "recreated service accounts, whose present tokens become invalid unless you {keep}: {}, such as {}",
             accounts.len(),
             escape(first)
         ));
     }
     match find_costs(&recreated, outlook) {
-        Ok(costs) => findings.hazards.extend(describe(costs)),
+        Ok(costs) => findings.hazards.extend(describe(costs, outlook, keep)),
         Err(error) => findings.add(
             !is_denied(&error) || !recreated.keys().all(|key| is_passive(root, key)),
-            format!("cannot check what depends on the objects that were recreated: {error:#}; {ADVICE}"),
+            format!("cannot check what depends on the objects that would be replaced or deleted: {error:#}; {keep} to keep them"),
         ),
     }
 }
 
-fn is_passive(root: &Root, key: &[u8]) -> bool {
+pub(super) fn is_passive(root: &Root, key: &[u8]) -> bool {
     PASSIVE.iter().any(|resource| root.belongs_to(key, resource))
 }
 
@@ -94,15 +96,19 @@ fn is_passive(root: &Root, key: &[u8]) -> bool {
 type Costs = BTreeMap<Bytes, Vec<(Cost, Bytes)>>;
 
 /// Returns one finding for each recreated object, the worst first.
-fn describe(costs: Costs) -> Vec<String> {
+fn describe(costs: Costs, outlook: &Outlook<'_>, keep: &str) -> Vec<String> {
     let worst_of = |(key, costs): (Bytes, Vec<(Cost, Bytes)>)| {
         let (cost, victim) = costs.iter().min()?;
         let others = match costs.len() - 1 {
             0 => String::new(),
             count => format!(" (further objects that depend on it: {count})"),
         };
+        let cause = match outlook.is_deleted(&key) {
+            true => "has dependents, and its deletion",
+            false => "was recreated, and its old uid",
+        };
         let finding = format!(
-            "{} was recreated, and its old uid {}{others}; {ADVICE}",
+            "{} {cause} {}{others}; {keep} to keep the present object",
             escape(&key),
             cost.describe(victim)
         );
@@ -111,7 +117,7 @@ fn describe(costs: Costs) -> Vec<String> {
     let mut findings: Vec<_> = costs.into_iter().filter_map(worst_of).collect();
     findings.sort();
     let findings = findings.into_iter().map(|(_, finding)| finding);
-    abridged(findings.collect(), "recreated objects that others depend on")
+    abridged(findings.collect(), "objects that others depend on")
 }
 
 fn find_costs(recreated: &Recreated<'_>, outlook: &mut Outlook<'_>) -> anyhow::Result<Costs> {
@@ -210,7 +216,7 @@ impl Survey {
         }
         // `orphans.rs` checks the values that are written. Of their present values, only a Pod's matters.
         let is_recreated_pod = |key: &[u8]| root.belongs_to(key, PODS) && recreated.contains_key(key);
-        keys.retain(|key| !outlook.is_written(key) || is_recreated_pod(key));
+        keys.retain(|key| !outlook.is_deleted(key) && (!outlook.is_written(key) || is_recreated_pod(key)));
         let names: HashSet<_> = (recreated.keys())
             .filter_map(|key| key.rsplit(|byte| *byte == b'/').next())
             .collect();

@@ -1,4 +1,4 @@
-//! [`Selection`]: the keys that the flags of `put-back` select.
+//! [`Selection`]: the keys that the flags of `put-back` and `undo` select.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +9,22 @@ use kelson_storage::key_value::KeyValue;
 use super::findings::abridged;
 use super::plan::scratch_failed;
 use super::provenance::identity_key;
-use crate::backup::kubernetes::keys::{Root, is_label};
+use crate::backup::kubernetes::keys::{ETCD_PREFIX, Root, is_label};
 use crate::backup::kubernetes::value::Form;
 use crate::common::arguments::{Arguments, invalid};
+use crate::common::flag::{Flag, PREFIX};
 use crate::common::output::CommandError;
 use kelson_member::base::key_text::{escape, unescape};
+
+/// The flags that select keys.
+#[rustfmt::skip]
+pub(crate) const KEY_FLAGS: &[Flag] = &[
+    Flag::value("exact", "", r"Select this key alone. It may be repeated. \xNN stands for any byte, and \\ for a backslash."),
+    PREFIX.help("Select all keys with this prefix instead, which is written like a key."),
+    Flag::value("namespace", "", "Select this Kubernetes namespace and its objects instead."),
+    Flag::value("crd", "", "Select the CustomResourceDefinition named PLURAL.GROUP and its objects instead. It may be repeated."),
+    ETCD_PREFIX,
+];
 
 /// Some keys of a snapshot or an archive.
 #[derive(Clone)]
@@ -78,6 +89,17 @@ impl Selection {
         }
     }
 
+    /// As [`Selection::of`], but selects all keys if none of the flags is given.
+    pub(super) fn or_all(arguments: &Arguments, root: &Root) -> Result<Self, CommandError> {
+        match ["exact", "prefix", "namespace", "crd"]
+            .iter()
+            .any(|flag| arguments.is_given(flag))
+        {
+            true => Self::of(arguments, root),
+            false => Ok(Self::Prefix(Vec::new())),
+        }
+    }
+
     pub(super) fn has(&self, root: &Root, key: &[u8]) -> bool {
         match self {
             Self::Prefix(prefix) => key.starts_with(prefix),
@@ -96,7 +118,7 @@ impl Selection {
         let selection = self.clone();
         let root = root.clone();
         let identity_key = identity_key(&root);
-        Arc::new(move |key| {
+        Arc::new(move |key, _| {
             selection.has(&root, key)
                 || key == identity_key
                 || selection.left_out_prefix(&root, key).is_some()

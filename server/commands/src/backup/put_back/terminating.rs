@@ -27,7 +27,7 @@ pub(super) fn check_objects(
     origin: Origin,
     findings: &mut Findings,
 ) {
-    let is_exact = matches!(selection, Selection::Exact(_));
+    let (is_exact, keep) = (matches!(selection, Selection::Exact(_)), findings.keep);
     let written_containers = written_objects(steps, root);
     let mut terminating_keys = Vec::new();
     for step in steps {
@@ -45,7 +45,7 @@ pub(super) fn check_objects(
         let outlives_backup = matches!(step.present_phase, Some(Phase::Active | Phase::Unreadable));
         if step.action == Action::Replace && step.phase == Phase::Terminating && outlives_backup {
             findings.hazards.push(format!(
-                "{} was terminating then, so Kubernetes would delete the present object; give --skip-existing to keep it, or \
+                "{} was terminating then, so Kubernetes would delete the present object; {keep} to keep it, or \
                  choose an earlier moment, which `history --deletions` shows",
                 escape(&step.key)
             ));

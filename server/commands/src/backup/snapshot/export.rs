@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kelson_storage::etcd::ExportError;
 
-use super::rescue::Rescue;
+use super::rescue::{ALLOW_STALE, Rescue};
 use crate::backup::destination;
 use crate::common::arguments::{Arguments, plain};
 use crate::common::command::{Command, Takes};
@@ -22,13 +22,14 @@ pub(super) const COMMAND: Command = Command {
     about: "Write a snapshot of a stopped member to FILE, which must not exist and is not encrypted. The data directory \
             is not modified.\n\
             The snapshot includes the member's whole log, because after a crash its last entries may have been \
-            acknowledged. A corrupt log is used up to the corruption, and a missing one is left out; a warning says so.\n\
+            acknowledged. With --allow-stale, a corrupt log is used up to the corruption, and a missing one is left out.\n\
             Among the members of one cluster, choose the export with the highest term, and then the highest index.",
     takes: Takes::Operands(&["file"]),
     flags: &[&[
         Flag::value("data-dir", "", "Data directory of the member, a kept one such as member.replaced, or a copy of its \
             member/snap/db."),
         Flag::value("wal-dir", "", "WAL directory, if it is outside the data directory."),
+        ALLOW_STALE,
         IDENTITY.ignored(),
     ], KEYS],
     run,
@@ -37,12 +38,16 @@ pub(super) const COMMAND: Command = Command {
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let data_dir = arguments.required("data-dir", plain::<PathBuf>)?;
     let path = &arguments.file();
+    let allows_stale = arguments.is_set(ALLOW_STALE.name)?;
     destination::check_new(path)?;
     let rescue = Rescue::open(
         &data_dir,
         arguments.path("wal-dir").as_deref(),
         arguments.keys_for_reading()?,
     )?;
+    if let Some(refusal) = rescue.staleness().filter(|_| !allows_stale) {
+        return Err(CommandError::Failed(refusal));
+    }
     let mut file = SnapshotFile::create(path)?;
     let bytes = rescue.write(&mut file).map_err(|error| match error {
         ExportError::Read(fault) => fault,

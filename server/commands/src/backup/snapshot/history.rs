@@ -1,4 +1,4 @@
-//! `kelson snapshot history`: lists the changes in a snapshot, to find the revision for `put-back` or
+//! `kelson snapshot history`: lists the changes in a snapshot, to find the revision for `undo`, `put-back` or
 //! `restore`.
 
 use std::io::Write;
@@ -8,6 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 
 use super::input::{self, Input};
+use crate::backup::diff::{self, VALUES};
 use crate::backup::kubernetes::deletions::{DELETIONS, Deletions};
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
@@ -21,13 +22,14 @@ pub(super) const COMMAND: Command = Command {
     synopsis: "FILE [flags]",
     summary: "List the changes in a snapshot.",
     about: "List the changes after the snapshot's compact revision, oldest first: revision, CREATE, UPDATE or DELETE, and \
-            key. To undo the change at revision N, use `put-back --revision N-1`. To undo all later ones too, use \
-            `restore --to-revision N-1`.\n\
+            key. `snapshot undo` takes changes back in a running cluster, and `restore --to-revision` discards \
+            all changes after a revision.\n\
             Compressed or piped input is unpacked in $TMPDIR.",
     takes: Takes::Operands(&["file"]),
     flags: &[&[
         PREFIX,
         DELETIONS,
+        VALUES,
         Flag::value("from-revision", "0", "First revision to list."),
         Flag::value("to-revision", "", "Last revision to list."),
         WRITE_OUT.help("Output format: simple, or json for one object per line with key and value in base64."),
@@ -40,6 +42,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let prefix = arguments.key("prefix")?.unwrap_or_default();
     let from = arguments.number("from-revision")?;
     let to = arguments.number("to-revision")?;
+    let shows_values = arguments.is_set("values")?;
     let mut deletions = arguments.is_set("deletions")?.then(Deletions::default);
     let database = Input::open_verified(arguments)?;
     // The state before a change at or below this revision is gone.
@@ -73,6 +76,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         } else {
             // Escaped, so that no key can forge a line or control the terminal.
             writeln!(output, "{revision}\t{kind}\t{}", kv.key.escape_ascii())?;
+            if shows_values && kv.version != 0 {
+                write!(output, "{}", diff::render(None, Some(kv.value)))?;
+            }
         }
         listed_count += 1;
     }

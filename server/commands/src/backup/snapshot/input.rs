@@ -5,7 +5,6 @@ use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::{Database, ExportError};
 use parking_lot::Mutex;
@@ -38,12 +37,14 @@ pub struct Input {
     pub database: Database,
     /// The lines of [`Rescue::report`], if the snapshot was made from a member's own files.
     pub rescue_report: Option<String>,
+    /// [`Rescue::staleness`], if the snapshot was made from a data directory.
+    pub(crate) staleness: Option<String>,
 }
 
 impl Input {
     /// Opens the file, stream or data directory that `arguments` names. All but a plain snapshot file is
-    /// first written to a temporary file in `scratch`.
-    pub(crate) fn open(arguments: &Arguments, scratch: &Path) -> Result<Self, CommandError> {
+    /// first written to a temporary file in `scratch`, encrypted if the caller `encrypts`.
+    pub(crate) fn open(arguments: &Arguments, scratch: &Path, encrypts: bool) -> Result<Self, CommandError> {
         let path: &Path = &arguments.file();
         let wal_dir = arguments.path("from-wal-dir");
         let is_stdin = path == Path::new("-");
@@ -55,6 +56,7 @@ impl Input {
         let unpacker = Unpacker {
             name,
             scratch,
+            encrypts,
             bytes_max: arguments.typed("max-unpacked-bytes", quantity::size)?,
             identities: arguments.identities()?,
         };
@@ -75,7 +77,7 @@ impl Input {
             return Err(CommandError::Syntax(format!("{} is a terminal", name.display())));
         }
         let (file, format) = unpacker.unpack(file)?;
-        let disk = disk_with(name, file)?;
+        let disk = file.into_disk(name)?;
         if format == Format::Checkpoint {
             return Self::export(
                 &Rescue::of_database(disk, name, None, arguments.keys_for_reading()?)?,
@@ -85,6 +87,7 @@ impl Input {
         Ok(Self {
             database: Database::open(&disk, name)?,
             rescue_report: None,
+            staleness: None,
         })
     }
 
@@ -100,7 +103,7 @@ impl Input {
 
     /// As [`Input::open`] with the temporary directory of the environment. Warnings go to standard error.
     pub(super) fn open_with_warnings(arguments: &Arguments) -> Result<Self, CommandError> {
-        let input = Self::open(arguments, &std::env::temp_dir())?;
+        let input = Self::open(arguments, &std::env::temp_dir(), false)?;
         say(input.rescue_report.as_deref().unwrap_or_default());
         if !input.database.has_digest() {
             say(NO_DIGEST);
@@ -112,7 +115,7 @@ impl Input {
     /// digest, unless [`SKIP_HASH_CHECK`] is set. Warnings go to standard error.
     pub(super) fn open_complete(arguments: &Arguments) -> Result<Self, CommandError> {
         let requires_digest = !arguments.is_set("skip-hash-check")?;
-        let input = Self::open(arguments, &std::env::temp_dir())?;
+        let input = Self::open(arguments, &std::env::temp_dir(), false)?;
         say(input.rescue_report.as_deref().unwrap_or_default());
         match input.database.has_digest() {
             true => {}
@@ -163,8 +166,9 @@ impl Input {
             ExportError::Write(error) => unpacker.unwritable(error),
         })?;
         Ok(Self {
-            database: Database::open(&disk_with(unpacker.name, file)?, unpacker.name)?,
+            database: Database::open(&file.into_disk(unpacker.name)?, unpacker.name)?,
             rescue_report: Some(rescue.report()),
+            staleness: rescue.staleness(),
         })
     }
 }
@@ -175,8 +179,4 @@ pub(super) fn missing_digest(arguments: &Arguments) -> CommandError {
         "{} has no SHA-256 digest: it is truncated, or is a copy of etcd's member/snap/db, which needs --skip-hash-check",
         arguments.file().display()
     ))
-}
-
-fn disk_with(name: &Path, file: File) -> Result<ReadOnlyDisk, Fault> {
-    ReadOnlyDisk::with_file(name, file).map_err(|error| Fault::io("read", name, error))
 }

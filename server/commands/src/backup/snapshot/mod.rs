@@ -4,6 +4,7 @@
 mod export;
 mod history;
 pub mod input;
+mod input_file;
 mod inspect;
 mod put_back;
 mod replaced;
@@ -12,6 +13,7 @@ mod restore;
 pub mod revision;
 mod save;
 mod status;
+mod undo;
 mod unpack;
 
 use crate::common::command::{Command, Takes};
@@ -27,6 +29,7 @@ pub const GROUP: Command = Command {
         status::COMMAND,
         restore::COMMAND,
         history::COMMAND,
+        undo::COMMAND,
         put_back::COMMAND,
         inspect::COMMAND,
         export::COMMAND,

@@ -3,10 +3,11 @@
 use std::io::Write;
 use std::path::Path;
 
-use kelson_storage::etcd::{Merge, MergeError};
+use kelson_storage::etcd::{Database, KeyFilter, Merge, MergeError};
 
 use super::input::{self, Input};
-use crate::backup::put_back::{self, Origin, PutBack};
+use crate::backup::put_back::moment::{self, PutBack};
+use crate::backup::put_back::{KEY_FLAGS, Origin, WRITE_FLAGS};
 use crate::common::arguments::Arguments;
 use crate::common::blocking::Blocking;
 use crate::common::command::{Command, Takes};
@@ -26,7 +27,7 @@ pub(super) const COMMAND: Command = Command {
             Kubernetes delete an object in use.\n\
             The selected values are kept in $TMPDIR, and compressed or piped input is unpacked there.",
     takes: Takes::Operands(&["file"]),
-    flags: &[put_back::FLAGS, &[
+    flags: &[KEY_FLAGS, moment::FLAGS, WRITE_FLAGS, &[
         Flag::value("revision", "", "Take the keys as of this revision; by default as of the snapshot's newest."),
         input::SKIP_HASH_CHECK,
     ], input::FLAGS, KEYS, connection::FLAGS],
@@ -36,17 +37,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let revision = arguments.number("revision")?;
     let put_back = PutBack::of(arguments, Origin::Snapshot)?;
-    let file = arguments.file();
-    let is_stdin = file == Path::new("-");
-    if is_stdin && connection::reads_password(arguments) {
-        return Err(CommandError::syntax(
-            "standard input cannot hold both the snapshot and the password; set ETCDCTL_PASSWORD",
-        ));
-    }
-    let access = connection::access(arguments)?;
-    let input = Input::open_complete(arguments)?;
-    // Before the long read, so that a wrong endpoint shows immediately.
-    let client = Blocking::connect(&access)?;
+    let (input, client) = connect(arguments)?;
     let merge = input.read_verified(|database, progress| {
         let revision = match revision {
             Some(revision) => revision,
@@ -55,24 +46,45 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
                 newest_revision
             }
         };
-        let scratch = tempfile::tempfile().map_err(scratch_failed)?;
-        Merge::at_revision(database, revision, scratch, put_back.filter(), progress).map_err(|error| {
-            match error {
-                MergeError::Io(error) => scratch_failed(error),
-                error => CommandError::Failed(error.to_string()),
-            }
-        })
+        merge(database, revision, put_back.filter(), progress)
     })?;
-    let name = match is_stdin {
-        true => "standard input".to_owned(),
-        false => printable(&file.to_string_lossy()),
-    };
-    put_back.run(
-        &merge,
-        &format!("revision {} of {name}", merge.revision()),
-        client,
-        output,
-    )
+    let moment = format!("revision {} of {}", merge.revision(), name_of(arguments));
+    put_back.run(&merge, &moment, client, output)
+}
+
+/// Opens the snapshot, and connects to the cluster.
+pub(super) fn connect(arguments: &Arguments) -> Result<(Input, Blocking), CommandError> {
+    if arguments.file() == Path::new("-") && connection::reads_password(arguments) {
+        return Err(CommandError::syntax(
+            "standard input cannot hold both the snapshot and the password; set ETCDCTL_PASSWORD",
+        ));
+    }
+    let access = connection::access(arguments)?;
+    let input = Input::open_complete(arguments)?;
+    // Before the long read, so that a wrong endpoint shows immediately.
+    Ok((input, Blocking::connect(&access)?))
+}
+
+/// Returns the name of the snapshot in messages.
+pub(super) fn name_of(arguments: &Arguments) -> String {
+    match arguments.file() {
+        file if file == Path::new("-") => "standard input".to_owned(),
+        file => printable(&file.to_string_lossy()),
+    }
+}
+
+/// Returns the keys that `filter` selects, as of `revision`.
+pub(super) fn merge(
+    database: &Database,
+    revision: u64,
+    filter: KeyFilter,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Merge, CommandError> {
+    let scratch = tempfile::tempfile().map_err(scratch_failed)?;
+    Merge::at_revision(database, revision, scratch, filter, progress).map_err(|error| match error {
+        MergeError::Io(error) => scratch_failed(error),
+        error => CommandError::Failed(error.to_string()),
+    })
 }
 
 fn scratch_failed(error: std::io::Error) -> CommandError {

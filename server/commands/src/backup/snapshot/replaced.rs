@@ -9,7 +9,9 @@ use anyhow::bail;
 use kelson_raft::offline::has_records;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::encoding::Keyring;
+use kelson_storage::error::Fault;
 use kelson_storage::etcd::Database;
+use kelson_storage::tables::Tables;
 
 use super::rescue::Rescue;
 use super::revision::higher_revision_hint;
@@ -100,6 +102,19 @@ impl Replaced {
             higher_revision_hint(self.revision)
         )
     }
+}
+
+/// Fails if the member that `config` names has encrypted data. A restore without a key would put the same
+/// values on its disk in plaintext.
+pub(super) fn refuse_encrypted(config: &Config) -> anyhow::Result<()> {
+    let database = config.data_dir.join("member").join("snap").join("db");
+    if let Err(Fault::MissingKey { .. }) = Tables::open(Arc::new(ReadOnlyDisk::new()), &database, 0) {
+        bail!(
+            "the data that would be replaced is encrypted, and the restored data would not be. Give the member's \
+             --encryption-key-file or --encryption-key-command. If that key is lost, give a new one"
+        );
+    }
+    Ok(())
 }
 
 /// Returns the peer URLs of the etcd member that `config` names; none if its files do not say.

@@ -14,6 +14,7 @@ use kelson_storage::encoding::Keyring;
 use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::revision::LogPosition;
 
+use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
 use kelson_member::base::encryption;
@@ -24,11 +25,17 @@ use kelson_member::import::leave;
 /// Size of the writes of a snapshot, in bytes.
 const BUFFER_BYTES: usize = 512 * 1024;
 
+#[rustfmt::skip]
+pub(super) const ALLOW_STALE: Flag = Flag::switch("allow-stale", "false",
+    "Accept a data directory whose WAL is missing or corrupt. It may lack acknowledged writes.");
+
 /// A state that can be written as a snapshot.
 pub(super) struct Rescue {
     rescued: Rescued,
     /// The last log entry that the state includes.
     position: LogPosition,
+    /// Whether a log was looked for. A bare copy of a database is known to have none.
+    expects_log: bool,
 }
 
 impl Rescue {
@@ -109,7 +116,11 @@ impl Rescue {
                 "the member has not received any data yet, or had it only in its log{why}; use another"
             )));
         };
-        Ok(Self { rescued, position })
+        Ok(Self {
+            rescued,
+            position,
+            expects_log: wal.is_some(),
+        })
     }
 
     /// Whether the state is that of a restore, to which no leader has added an entry.
@@ -130,6 +141,16 @@ impl Rescue {
             .find(|member| Some(member.id) == own_id)
             .unwrap_or_default()
             .peer_urls
+    }
+
+    /// Returns the refusal of a state whose log is missing or corrupt, which [`ALLOW_STALE`] overrides.
+    pub(crate) fn staleness(&self) -> Option<String> {
+        let loss = self.rescued.loss.as_ref().filter(|_| self.expects_log)?;
+        Some(format!(
+            "the log is incomplete: {loss}. Acknowledged writes after revision {} may be missing. If the member has a separate \
+             WAL directory, name that; otherwise prefer another member, or give --allow-stale",
+            self.revision()
+        ))
     }
 
     /// Returns the lines that identify the state, and that say what it may lack.

@@ -7,7 +7,8 @@ use kelson_storage::etcd::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite};
 use kelson_storage::revision::LONG_REVISION;
 
 use super::input::{self, Input};
-use super::replaced::Replaced;
+use super::replaced::{Replaced, refuse_encrypted};
+use super::rescue::ALLOW_STALE;
 use super::revision::RevisionFlags;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
@@ -30,7 +31,8 @@ pub(super) const COMMAND: Command = Command {
             list again. A single member takes that revision from the clock; several members need --new-revision.\n\
             FILE may be compressed with gzip, zstd or zip, or be - for standard input; it is then unpacked in \
             --data-dir. It may also be the data directory of a stopped member, or a copy of its member/snap/db.\n\
-            The first encryption key encrypts the new directory, and all of them can decrypt FILE.",
+            The first encryption key encrypts the new directory, and all of them can decrypt FILE. With a key, no plaintext is \
+            written to the disk.",
     takes: Takes::Operands(&["file"]),
     flags: &[&[
         Flag::value("data-dir", "", "Directory to create; it may exist if it is empty. Empty: '<name>.etcd'."),
@@ -51,6 +53,7 @@ pub(super) const COMMAND: Command = Command {
         Flag::value("to-revision", "", "Drop all changes after this revision. Always raises the revision and compacts."),
         Flag::switch("keep-revision", "false", "Keep the snapshot's revision and history, as etcdutl does. Safe only if no \
             client has seen a change that the snapshot lacks."),
+        ALLOW_STALE,
         Flag::switch("compression", "true", "Compress the rows."),
         // For scripts that were written for etcdutl.
         Flag::ignored_value("initial-memory-map-size"),
@@ -76,6 +79,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let cluster = Bootstrap::new(&config.name, &config.cluster)?;
     let encoding = Encoding::new(arguments.is_set("compression")?, arguments.keys()?.clone());
     let should_replace = arguments.is_set("replace")?;
+    let allows_stale = arguments.is_set(ALLOW_STALE.name)?;
+    let has_key = arguments.keys()?.active_id().is_some();
     // If root runs the restore, the new files must still belong to the user that runs the member.
     follow_restored_member(&config.data_dir);
     let restore = Restore::claim(
@@ -84,10 +89,17 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         encoding,
         should_replace,
     )?;
+    if arguments.keys()?.ids().next().is_none() {
+        refuse_encrypted(&config)?;
+    }
     let Input {
         database: snapshot,
         rescue_report,
-    } = Input::open(arguments, restore.scratch())?;
+        staleness,
+    } = Input::open(arguments, restore.scratch(), has_key)?;
+    if let Some(refusal) = staleness.filter(|_| !allows_stale) {
+        return Err(CommandError::Failed(refusal));
+    }
     if should_verify_digest && !snapshot.has_digest() {
         return Err(input::missing_digest(arguments));
     }

@@ -10,6 +10,7 @@ use kelson_proto::etcdserverpb::{RangeRequest, SnapshotRequest};
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::Database;
 use tonic::Code;
+use tonic::metadata::MetadataValue;
 
 use crate::backup::destination;
 use crate::common::arguments::Arguments;
@@ -20,6 +21,7 @@ use crate::common::connection;
 use crate::common::flag::{Flag, IDENTITY, KEYS};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
+use kelson_member::backup::ALLOW_STALE;
 use kelson_member::backup::file::SnapshotFile;
 
 /// Time within which the first block must come. The member reads its whole database before that.
@@ -64,7 +66,11 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     }
     let describe_failure = |status| client.failure(&status);
     let mut maintenance = MaintenanceClient::new(client.channel());
-    let call = maintenance.snapshot(client.request(SnapshotRequest {}));
+    let mut request = client.request(SnapshotRequest {});
+    if allows_stale {
+        (request.metadata_mut()).insert(ALLOW_STALE, MetadataValue::from_static("true"));
+    }
+    let call = maintenance.snapshot(request);
     let mut blocks = client
         .within(FIRST_BLOCK_TIMEOUT, call)
         .map_err(describe_failure)?
@@ -119,7 +125,7 @@ fn check_freshness(client: &Blocking) -> anyhow::Result<()> {
         Err(status) if [Code::PermissionDenied, Code::InvalidArgument].contains(&status.code()) => Ok(()),
         Err(status) if status.message().contains("not supported for learner") => {
             say(
-                "warning: the member is a learner, which cannot confirm that it has all acknowledged writes\n",
+                "warning: the member is a learner. Unless it runs Kelson 0.11.0 or later, its snapshot may lack acknowledged writes\n",
             );
             Ok(())
         }

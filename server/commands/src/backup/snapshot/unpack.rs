@@ -5,8 +5,7 @@
 //! compression is unpacked, and the size of the copy is limited.
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::os::unix::fs::FileExt;
+use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
@@ -14,6 +13,7 @@ use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::os::RealDisk;
 use zip::ZipArchive;
 
+use super::input_file::InputFile;
 use crate::common::output::CommandError;
 use crate::common::progress;
 use kelson_member::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
@@ -61,6 +61,8 @@ pub(super) struct Unpacker<'a> {
     pub name: &'a Path,
     /// A directory on the file system that holds the copies.
     pub scratch: &'a Path,
+    /// Whether the copies are encrypted.
+    pub encrypts: bool,
     /// `--max-unpacked-bytes`.
     pub bytes_max: Option<u64>,
     pub identities: Identities,
@@ -68,7 +70,7 @@ pub(super) struct Unpacker<'a> {
 
 impl Unpacker<'_> {
     /// Returns the content of `input` and its format. An uncompressed regular file is returned as it is.
-    pub(crate) fn unpack(&self, mut input: File) -> Result<(File, Format), CommandError> {
+    pub(crate) fn unpack(&self, mut input: File) -> Result<(InputFile, Format), CommandError> {
         let metadata = input.metadata().map_err(|error| self.unreadable(error))?;
         // Standard input can be a regular file of which a part has been read.
         let is_seekable = metadata.is_file() && input.stream_position().is_ok_and(|at| at == 0);
@@ -90,14 +92,14 @@ impl Unpacker<'_> {
             Format::Zip if is_seekable => self.unzip(input),
             // The list of an archive's files is at its end.
             Format::Zip => self.unzip(self.copy(whole(input))?),
-            _ if is_seekable => Ok((input, format)),
+            _ if is_seekable => Ok((InputFile::plain(input), format)),
             _ => self.copy_database(whole(input)),
         }
     }
 
     /// Creates a file without a name.
-    pub(crate) fn temporary_file(&self) -> Result<File, CommandError> {
-        tempfile::tempfile_in(self.scratch).map_err(|error| self.unwritable(error))
+    pub(crate) fn temporary_file(&self) -> Result<InputFile, CommandError> {
+        InputFile::temporary(self.scratch, self.encrypts).map_err(|error| self.unwritable(error))
     }
 
     /// Returns the error for a failed write to a temporary file.
@@ -106,14 +108,14 @@ impl Unpacker<'_> {
         CommandError::Failed(format!("cannot write a temporary file in {scratch}: {error}"))
     }
 
-    fn unzstd(&self, content: impl Read) -> Result<(File, Format), CommandError> {
+    fn unzstd(&self, content: impl Read) -> Result<(InputFile, Format), CommandError> {
         let mut decoder = zstd::Decoder::new(content).map_err(|error| self.unreadable(error))?;
         let result = decoder.window_log_max(ZSTD_WINDOW_LOG_MAX);
         result.map_err(|error| self.unreadable(error))?;
         self.copy_database(decoder)
     }
 
-    fn unzip(&self, archive: File) -> Result<(File, Format), CommandError> {
+    fn unzip(&self, archive: impl Read + Seek) -> Result<(InputFile, Format), CommandError> {
         let mut archive = ZipArchive::new(archive).map_err(|error| self.unreadable(error))?;
         let names = archive.file_names_raw().enumerate();
         let files: Vec<_> = names.filter(|(_, name)| !name.ends_with(b"/")).collect();
@@ -126,7 +128,7 @@ impl Unpacker<'_> {
         self.copy_database(archive.by_index(index).map_err(|error| self.unreadable(error))?)
     }
 
-    fn copy_database(&self, mut content: impl Read) -> Result<(File, Format), CommandError> {
+    fn copy_database(&self, mut content: impl Read) -> Result<(InputFile, Format), CommandError> {
         let head = self.head(&mut content)?;
         match Format::of(&head) {
             format @ (Format::Bbolt | Format::Checkpoint) => {
@@ -144,8 +146,8 @@ impl Unpacker<'_> {
     }
 
     /// Copies `content` to its end, where a decoder verifies its checksum.
-    fn copy(&self, mut content: impl Read) -> Result<File, CommandError> {
-        let file = self.temporary_file()?;
+    fn copy(&self, mut content: impl Read) -> Result<InputFile, CommandError> {
+        let mut file = self.temporary_file()?;
         let bytes_max = self.limit();
         let _spinner = progress::spinner("unpacking");
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -163,8 +165,7 @@ impl Unpacker<'_> {
                     self.scratch.display()
                 )));
             }
-            file.write_all_at(part, bytes)
-                .map_err(|error| self.unwritable(error))?;
+            file.write_all(part).map_err(|error| self.unwritable(error))?;
             bytes += part.len() as u64;
         }
     }

@@ -321,12 +321,19 @@ fn backups(reports: &[&Report]) -> Option<Finding> {
             .flatten();
         times.map(|time| report.time_ms.saturating_sub(time) / 1000)
     });
+    // The members themselves report an archive or a schedule that fails.
+    let is_set_up = |report: &&Report| report.archive.is_some() || report.backup.interval_seconds.is_some();
+    let is_set_up = reports.iter().any(is_set_up);
     let text = match ages.min() {
+        None if is_set_up => return None,
         Some(age) if age < BACKUP_SECONDS => return None,
         Some(age) => format!("The newest backup is {} old.", seconds(age)),
         None => "No member has made a backup, or sent a snapshot since it started.".to_owned(),
     };
-    let remedy = "Set --archive-url or --auto-backup-dir, or check the job that runs `kelson snapshot save`.";
+    let remedy = match is_set_up {
+        true => "Check the members' logs for a failing backup, or shorten --auto-backup-interval.",
+        false => "Set --archive-url or --auto-backup-dir, or check the job that runs `kelson snapshot save`.",
+    };
     Some(Finding::new(Advice, "backup_age", None, text, remedy))
 }
 

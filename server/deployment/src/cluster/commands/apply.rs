@@ -7,9 +7,12 @@ use anyhow::anyhow;
 
 use super::shared::{self, BINARY, CONNECTION, CONSENT};
 use crate::cluster::act::Cluster;
+use crate::cluster::desired::destinations::{ARCHIVE_URL, BACKUP_DIR};
 use crate::cluster::desired::{DesiredMember, Layout, MemberLocation, Scope};
 use crate::cluster::run::{Consent, Run};
 use crate::cluster::world::{Goal, Intent, Restarts};
+use crate::setup::backup_key::RECIPIENT;
+use crate::setup::directory::Directory;
 use crate::setup::trust_log::{self, Change};
 use crate::setup::{env_file, environment};
 use kelson_commands::common::arguments::Arguments;
@@ -27,7 +30,7 @@ pub(super) const APPLY: Command = Command {
          members that are down. Restart the members that differ from the cluster directory or from their \
          installed binary, one at a time and the leader last.\n\
          A member is stopped only while the other healthy members are a quorum. If a member fails after a \
-         change, its settings are rolled back.",
+         change, or can no longer back up, its settings are rolled back.",
     takes: Takes::Operands(&["directory"]),
     flags: &[&[
         Flag::value("set", "", "NAME=VALUE: first set this variable in each member's kelson.env. An empty \
@@ -87,6 +90,13 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         }
         assignments.push((name, is_new));
     }
+    if assignments
+        .iter()
+        .any(|(name, _)| [ARCHIVE_URL, BACKUP_DIR].contains(name))
+        && drop_unused_recipient(&mut directory, &locations)?
+    {
+        assignments.push((RECIPIENT, true));
+    }
     let consent = shared::consent(arguments)?;
     let mut cluster = shared::connect(arguments, &mut directory, locations, |_| {
         (Intent::Keep, Scope::Everything)
@@ -99,6 +109,24 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     }
     cluster.reload(&directory)?;
     Run::new(cluster, Goal::default()).carry_out(directory, consent)
+}
+
+/// Plans to delete the recipient of each member that has no backups any more, which would refuse to start
+/// with it. Returns whether a member had one.
+fn drop_unused_recipient(directory: &mut Directory, locations: &[MemberLocation]) -> anyhow::Result<bool> {
+    let mut has_dropped = false;
+    for MemberLocation { path, .. } in locations {
+        let text = directory.read_text(&environment::path_of(path))?;
+        // A configuration file or a flag may name a destination too, and then the recipient must stay.
+        let names_none = [ARCHIVE_URL, BACKUP_DIR, "ETCD_CONFIG_FILE", "FLAGS"]
+            .iter()
+            .all(|name| env_file::value(&text, name).is_none());
+        if names_none && env_file::value(&text, RECIPIENT).is_some() {
+            environment::set(directory, path, RECIPIENT, "")?;
+            has_dropped = true;
+        }
+    }
+    Ok(has_dropped)
 }
 
 /// Whether the directory's value of `variable` may differ from that of a machine. For a machine that cannot

@@ -3,12 +3,16 @@
 
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::binary::{Binary, Recipients};
+use crate::cluster::desired::destinations::{self, Destinations};
 use crate::cluster::desired::record::Record;
 use crate::cluster::desired::{self, Credentials, DesiredMember, Layout, MemberLocation, Scope};
+use crate::cluster::observe::Site;
 use crate::cluster::run::Consent;
 use crate::cluster::world::Intent;
+use crate::setup::backup_key::{self, ARCHIVE_KEY, RECIPIENT};
 use crate::setup::cluster_env::ClusterEnv;
 use crate::setup::directory::Directory;
+use crate::setup::trust_log::{self, Change};
 use crate::setup::{directory_operand, environment, members, renewal, scripts};
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::connection::{self, warn_of_wrong_dates};
@@ -85,6 +89,7 @@ pub(super) fn connect(
     let record = Record::read(directory.root())?;
     let mut cluster = connect_for_recovery(arguments, directory, locations, task)?;
     prepare_new_members(&mut cluster, directory)?;
+    encrypt_new_backups(&mut cluster, directory)?;
     if let Some(record) = record {
         let world = cluster.world();
         record.check_no_hidden_survivor(&world)?;
@@ -180,6 +185,42 @@ pub(super) fn prepare_new_members(cluster: &mut Cluster, directory: &mut Directo
         cluster.refresh();
     }
     Ok(())
+}
+
+/// Plans a recipient for each encrypted member whose backups the run turns on, or sends to another place.
+fn encrypt_new_backups(cluster: &mut Cluster, directory: &mut Directory) -> anyhow::Result<()> {
+    let begins_plaintext = |site: &&Site| {
+        let settings = &site.wanted.flattened;
+        site.intent == Intent::Keep
+            && site.scope == Scope::Everything
+            && site.remote.is_ok()
+            && (site.was_installed || site.wanted.bootstraps)
+            && destinations::lacks_recipient(settings)
+            && Destinations::of(settings).has_place_beyond(site.former_destinations())
+    };
+    if !cluster.sites.iter().any(|site| begins_plaintext(&site)) {
+        return Ok(());
+    }
+    let recipient = backup_key::recipient(directory)?;
+    // Also for the members that are unreachable now, because they share the archive.
+    for member in cluster
+        .sites
+        .iter()
+        .filter(|site| site.intent != Intent::Leave)
+        .map(|site| &site.wanted)
+    {
+        if destinations::lacks_recipient(&member.flattened)
+            && Destinations::of(&member.flattened) != Destinations::default()
+        {
+            environment::set(directory, &member.name, RECIPIENT, &recipient)?;
+        }
+    }
+    trust_log::record(directory, Change::Set { variable: RECIPIENT })?;
+    cluster.repairs.push(format!(
+        "The backups will be encrypted like the data. Without {ARCHIVE_KEY} none can be restored, so keep a copy of it in a safe \
+         place."
+    ));
+    cluster.reload(directory)
 }
 
 /// Returns the members that `--without` excludes from a recovery.

@@ -8,7 +8,7 @@
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, quorum};
 use crate::cluster::world::{
-    Condition, Data, Entry, HostState, Intent, Machine, Next, Reach, Restarts, Suffrage,
+    Backups, Condition, Data, Entry, HostState, Intent, Machine, Next, Reach, Restarts, Suffrage,
 };
 
 /// What to do about a member that is running, but that the workstation cannot query.
@@ -47,6 +47,17 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
         situation
             .managed()
             .filter_map(|reachable| leftover(situation, reachable)),
+    );
+    leftovers.extend(
+        situation
+            .managed()
+            .filter_map(|reachable| match &reachable.host.backups {
+                Backups::Broken(cause) => Some(format!(
+                    "{} serves, but {cause}. Correct the cause, and run the command again",
+                    reachable.machine.name
+                )),
+                Backups::Unquestioned | Backups::Unproven => None,
+            }),
     );
     if situation.serving_view.is_none() {
         leftovers.push(no_quorum(situation));
@@ -339,6 +350,7 @@ pub(super) fn remedy(situation: &Situation<'_>) -> String {
 pub(super) fn wait_for(reachable: Reachable<'_>) -> Next {
     Next::Wait(match &reachable.host.condition {
         Condition::NotServing(cause) => format!("{} to become healthy ({cause})", reachable.machine.name),
+        Condition::Serving => format!("{} to make a backup", reachable.machine.name),
         _ => format!("{} to become healthy", reachable.machine.name),
     })
 }

@@ -6,7 +6,7 @@
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, outcome, quorum};
-use crate::cluster::world::{Condition, Intent, Machine, Next, Restarts, Step};
+use crate::cluster::world::{Backups, Condition, Intent, Machine, Next, Restarts, Step};
 
 /// Whether a running member is still to be restarted in this run.
 pub(super) fn is_due(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
@@ -66,7 +66,7 @@ pub(super) fn wait_for_started(situation: &Situation<'_>) -> Option<Next> {
     let lacks_running_quorum = situation.serving_view.is_none()
         && running_voters.count() < quorum::majority(quorum::voter_count(situation));
     let is_awaited = |reachable: &Reachable<'_>| {
-        let has_ended = reachable.host.is_serving()
+        let has_ended = (reachable.host.is_serving() && reachable.host.backups != Backups::Unproven)
             || reachable.host.failure.is_some()
             || (lacks_running_quorum && reachable.host.is_settled);
         situation.run_state.started.contains(&reachable.index) && !has_ended

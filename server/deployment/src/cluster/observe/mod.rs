@@ -20,6 +20,7 @@
 mod differences;
 mod health;
 mod ownership;
+mod probation;
 mod progress;
 mod recreation;
 mod revocations;

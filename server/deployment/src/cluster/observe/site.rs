@@ -18,17 +18,19 @@ use anyhow::Context as _;
 
 use super::differences::{BinaryState, Differences};
 use super::health::{self, Health};
+use super::probation::Probation;
 use super::progress::{Failure, Progress};
 use super::recreation::{self, Recreation};
 use super::revocations::Revocations;
 use super::unconfirmed::Unconfirmed;
 use super::{ownership, start, target};
 use crate::cluster::desired::binary::{Binary, Recipients};
+use crate::cluster::desired::destinations::Destinations;
 use crate::cluster::desired::{ClientUrls, DesiredMember, Scope};
 use crate::cluster::remote::api::Api;
 use crate::cluster::remote::facts::{Facts, own_boot_id};
 use crate::cluster::remote::machine::{Delivery, Remote};
-use crate::cluster::world::{Condition, Data, Fallback, HostState, Intent, View};
+use crate::cluster::world::{Backups, Condition, Data, Fallback, HostState, Intent, View};
 use crate::setup::contradictions::Repair;
 use crate::setup::environment::{self, PEER_URLS};
 use kelson_member::config::urls::Url;
@@ -98,6 +100,7 @@ pub(crate) struct Site {
     health: Health,
     binary: BinaryState,
     progress: Progress,
+    probation: Probation,
     failure: Option<String>,
     failure_with_change: Option<String>,
     /// Whether the member's last answer came through ssh, and not directly.
@@ -136,6 +139,7 @@ impl Site {
             health: Health::default(),
             binary: BinaryState::default(),
             progress: Progress::default(),
+            probation: Probation::default(),
             failure: None,
             failure_with_change: None,
             uses_tunnel: false,
@@ -284,18 +288,30 @@ impl Site {
     pub(crate) fn note_start(&mut self, now: Duration) {
         self.progress = Progress::after_start(now);
         self.failure = None;
+        // A rescue must not depend on a bucket, so a member that joins or is re-created is not examined.
+        let is_changed = self.facts.has_former || (!self.was_installed && self.wanted.bootstraps);
+        if self.intent == Intent::Keep && is_changed {
+            self.probation.begin(Destinations::of(&self.member.flattened));
+        }
     }
 
     /// Notes that the run has started the member with its previous files at `now`.
     pub(crate) fn note_rollback(&mut self, now: Duration) {
         self.failure_with_change = self.failure.take();
         self.note_start(now);
+        self.probation.end();
+    }
+
+    /// Returns the destinations of the member's backups at the first observation.
+    pub(crate) fn former_destinations(&self) -> &Destinations {
+        self.probation.former()
     }
 
     /// Notes that the run stops the member, so that its exit counts as no failure.
     pub(crate) fn note_stop(&mut self) {
         self.progress = Progress::default();
         self.failure = None;
+        self.probation.end();
     }
 
     /// Asks the machine and its member. If ssh fails, the member is still asked, because it may serve.
@@ -316,6 +332,7 @@ impl Site {
     }
 
     fn ask_machine(&mut self, context: &Context<'_>) -> anyhow::Result<()> {
+        let is_first_observation = !self.is_observed;
         self.read_facts(context.directory)?;
         self.health = match self.facts.is_running {
             true => {
@@ -328,6 +345,7 @@ impl Site {
             false => Health::default(),
         };
         self.progress.observe(context.now, &self.facts, &self.health);
+        self.observe_backups(context.now, is_first_observation);
         if let (None, Some(failure)) = (&self.failure, self.progress.failure()) {
             let symptom = match failure {
                 Failure::Exit => "has exited".to_owned(),
@@ -344,6 +362,22 @@ impl Site {
         }
         self.binary = self.binary_state(context.binary)?;
         Ok(())
+    }
+
+    fn observe_backups(&mut self, now: Duration, is_first_observation: bool) {
+        let (installed, report) = (
+            Destinations::of(&self.facts.flattened),
+            self.health.report.as_deref(),
+        );
+        if is_first_observation {
+            self.probation = Probation::new(installed, report);
+        } else if let (Condition::Serving, Some(report)) = (&self.health.condition, report) {
+            self.probation.observe(now, installed, report);
+        }
+        // A new cluster has no former settings to return to, so its run goes on, and ends with this finding.
+        if let (Backups::Broken(cause), true) = (self.probation.state(), self.was_installed) {
+            self.failure.get_or_insert_with(|| cause.clone());
+        }
     }
 
     /// Reads the machine's facts, and derives the member that the machine should run. The directories, files
@@ -628,7 +662,7 @@ impl Site {
     /// records.
     pub(super) fn host(&self, context: &Context<'_>, revocations: &Revocations) -> HostState {
         let facts = &self.facts;
-        let differences = self.differences();
+        let (differences, backups) = (self.differences(), self.probation.state());
         let own_start_obstacle = || {
             self.own_start_obstacle(context.directory)
                 .filter(|_| self.may_start_with_own_settings())
@@ -657,9 +691,12 @@ impl Site {
             restart_reasons: differences.restart_reasons(),
             fallback: match facts.has_former {
                 false => Fallback::None,
-                true if differences.runs_what_is_installed() => Fallback::Superseded,
+                true if differences.runs_what_is_installed() && *backups == Backups::Unquestioned => {
+                    Fallback::Superseded
+                }
                 true => Fallback::Needed,
             },
+            backups: backups.clone(),
             free_bytes: self.successor_facts.as_ref().unwrap_or(facts).free_bytes,
         }
     }

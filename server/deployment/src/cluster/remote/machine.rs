@@ -15,6 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::facts::Facts;
 use super::session::Session;
 use super::ssh::{self, Connection};
+use crate::cluster::desired::destinations::Destinations;
 use crate::cluster::desired::{ClientUrls, DesiredMember};
 use crate::cluster::world::{Data, LogPosition};
 use crate::drop_ins;
@@ -24,6 +25,7 @@ use crate::setup::settings::{DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
 use crate::setup::{clients, data_keys, env_file, trust_log};
 use kelson_commands::common::progress;
 use kelson_member::base::escape::shell_word;
+use kelson_member::config::archive::Location;
 use kelson_member::config::urls::Url;
 
 const LIBRARY: &str = include_str!("machine.sh");
@@ -215,6 +217,47 @@ impl Remote {
                 Some(cause) => Dial::Failed(cause),
             },
         )
+    }
+
+    /// Returns why `member` could not write to one of `destinations` from the machine, if that can be found
+    /// out before its files are delivered.
+    pub(crate) fn check_destinations(
+        &mut self,
+        member: &DesiredMember,
+        destinations: &Destinations,
+    ) -> anyhow::Result<Option<String>> {
+        let mut calls = Vec::from_iter(
+            destinations
+                .directory
+                .iter()
+                .map(|path| call("check_directory", [path.as_str()])),
+        );
+        match &destinations.archive {
+            Some((Location::Directory(path), _)) => {
+                calls.push(call("check_directory", [&*path.to_string_lossy()]))
+            }
+            Some((location, variables)) => {
+                let files = variables
+                    .iter()
+                    .filter_map(|(name, path)| Some([name.clone(), STANDARD.encode(member.file_at(path)?)]));
+                let words: Vec<_> = [location.to_string()]
+                    .into_iter()
+                    .chain(files.flatten())
+                    .collect();
+                calls.push(with_settings(
+                    member,
+                    &call("check_bucket", words.iter().map(String::as_str)),
+                ));
+            }
+            None => {}
+        }
+        if calls.is_empty() {
+            return Ok(None);
+        }
+        Ok(self
+            .read(member, &format!("inspect\n{}", calls.join("\n")))?
+            .into_iter()
+            .next())
     }
 
     /// Returns the SHA-256 of the file at `path`.

@@ -222,6 +222,42 @@ dial() { # HOST PORT
   echo "${CAUSE:-no response within 5 s}" | sed 's/.*: //' | head -n 1
 }
 
+# --- The destinations of backups
+# Each function prints one line if the member could not write there, and nothing if it could or if that is unknown.
+
+# The sandbox of the running member proves nothing, because its restart may bring another.
+check_directory() { # PATH
+  case $1 in /*) ;; *) return 0 ;; esac
+  [ -n "$PROCESS" ] && command -v setpriv > /dev/null || return 0
+  PLACE=$1
+  until [ -e "$PLACE" ]; do PLACE=$(dirname "$PLACE"); done
+  IDS=$(awk '/^Uid:/ { print "--reuid", $3 } /^Gid:/ { print "--regid", $3 }' "/proc/$PID/status")
+  # shellcheck disable=SC2016,SC2086  # the inner shell expands its argument, and IDS has several words
+  VERDICT=$(setpriv $IDS --init-groups sh -c '[ -d "$1" ] && [ -w "$1" ] || echo denied' check "$PLACE" 2> /dev/null < /dev/null) || true
+  [ -z "$VERDICT" ] || echo "the service's user cannot write into $PLACE. Create $1 on the host, and give it to that user"
+}
+
+# machine.rs defines `with_settings`. Each VARIABLE names a file that the machine may not have yet.
+check_bucket() { # URL [VARIABLE BASE64]...
+  [ -x "$BINARY" ] || return 0
+  URL=$1 COPIES='' STATUS=0
+  shift
+  STAGE=$(mktemp -d)
+  trap 'rm -rf "$STAGE"' EXIT
+  while [ $# -gt 0 ]; do
+    printf %s "$2" | base64 -d > "$STAGE/$1"
+    COPIES="$COPIES $1=$STAGE/$1"
+    shift 2
+  done
+  # shellcheck disable=SC2086  # COPIES has several words
+  CAUSE=$(with_settings env $COPIES timeout 40 "$BINARY" archive check "$URL" 2>&1 < /dev/null) || STATUS=$?
+  # A release before 0.11.0 lacks the command, and exits with 2.
+  case $STATUS in
+    1) printf '%s\n' "${CAUSE#kelson archive check: }" | tail -n 1 ;;
+    124) echo "$URL has not responded within 40 s" ;;
+  esac
+}
+
 # --- The lock
 # A run holds a shared lock that it can get only while nobody else has one. Each step holds one too, so that the next run waits
 # for a step whose own run was interrupted.

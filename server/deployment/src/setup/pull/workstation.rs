@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::setup::archive::{Archive, RECIPIENT};
+use crate::setup::archive::Archive;
 use crate::setup::authority::{Authority, CLIENT_CA, PEER_CA};
+use crate::setup::backup_key::{self, ARCHIVE_KEY, RECIPIENT};
 use crate::setup::certificate::Certificate;
 use crate::setup::clients::Issued;
 use crate::setup::cluster_env::{self, ClusterEnv};
 use crate::setup::directory::Directory;
 use crate::setup::env_file::Variables;
 use crate::setup::environment::{self, CLUSTER_DIR_LINE, CLUSTER_ENV_TITLE};
-use crate::setup::init::{ARCHIVE_KEY, read_archive_key};
 use crate::setup::revocation::Revoked;
 use crate::setup::settings::{self, delivered_path};
 use crate::setup::{members, renewal, scripts};
@@ -269,7 +269,8 @@ fn missing_ca_keys(directory: &Directory) -> anyhow::Result<Option<String>> {
 /// Returns what follows if the archive is encrypted for a key that the directory lacks.
 fn missing_archive_key(directory: &Directory, variables: &Variables) -> Option<String> {
     let recipients = variables.get(RECIPIENT)?;
-    let has_key = read_archive_key(directory).is_ok_and(|recipient| recipients.contains(&recipient));
+    let has_key =
+        backup_key::public_keys(directory).is_ok_and(|keys| keys.iter().any(|key| recipients.contains(key)));
     (!has_key).then(|| {
         format!(
             "The archive is encrypted for a key that is not in {ARCHIVE_KEY}, and that no host has. Without \

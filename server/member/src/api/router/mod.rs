@@ -350,7 +350,12 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
         "/etcdserverpb.Maintenance/Snapshot" => {
             call.admit(Learner::Serves).await?;
             let request = call.request().await?;
-            let (blobs, reservation) = snapshot::snapshot(call.context.clone(), request).await?;
+            let allows_stale = call
+                .headers
+                .get(crate::backup::ALLOW_STALE)
+                .is_some_and(|value| value == "true");
+            let (blobs, reservation) =
+                snapshot::snapshot(call.context.clone(), request, allows_stale).await?;
             let blobs = precheck::guard_stream(&call.context, &call.headers, Needs::Log, blobs);
             Ok(stream_reply(blobs).map(|body| body.holding(reservation)))
         }

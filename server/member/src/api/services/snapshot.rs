@@ -39,6 +39,7 @@ type Messages = BoxStream<'static, Result<pb::SnapshotResponse, SnapshotError>>;
 pub(crate) async fn snapshot(
     context: Arc<ServiceContext>,
     _: pb::SnapshotRequest,
+    allows_stale: bool,
 ) -> Result<
     (
         BoxStream<'static, Result<pb::SnapshotResponse, ClientError>>,
@@ -52,7 +53,11 @@ pub(crate) async fn snapshot(
     let reservation = context.reserve(STREAM_BYTES).await?;
     let activity = context.shared.activity.clone();
     let started = async move {
-        let freshness = Freshness::wait(&context.node).await.map_err(client_error)?;
+        let freshness = match Freshness::wait(&context.node).await {
+            Ok(Freshness::Stale) | Err(SnapshotError::Behind) if allows_stale => Freshness::Stale,
+            Ok(Freshness::Stale) => return Err(client_error(SnapshotError::Stale)),
+            outcome => outcome.map_err(client_error)?,
+        };
         // A client decides when its stream gets here, so its access may have been withdrawn since the call
         // was admitted.
         context.reader().auth().check_root(context.actor())?;
@@ -74,7 +79,7 @@ fn client_error(error: SnapshotError) -> ClientError {
         SnapshotError::NoSpace(_) => {
             ClientError::other(Code::ResourceExhausted, format!("etcdserver: {error}"))
         }
-        SnapshotError::Unavailable | SnapshotError::Behind => {
+        SnapshotError::Unavailable | SnapshotError::Behind | SnapshotError::Stale => {
             ClientError::other(Code::Unavailable, format!("etcdserver: {error}"))
         }
     }
@@ -117,7 +122,7 @@ fn messages(
     if snapshot.freshness == Freshness::Stale {
         warn!(
             revision,
-            "sending a stale snapshot: this member has no leader, so it may lack acknowledged writes"
+            "sending a stale snapshot: this member cannot catch up with a leader, so it may lack acknowledged writes"
         );
     }
     stream::try_unfold(

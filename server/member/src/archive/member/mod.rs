@@ -47,6 +47,8 @@ const WARNING_SECONDS: u32 = 60;
 pub(crate) struct Options {
     pub retention: Duration,
     pub recipients: Recipients,
+    /// Whether the archiver may write only into an archive that has unencrypted files already.
+    pub needs_precedent: bool,
     /// The length of the seconds in which the archiver's timers are given. A simulation shortens it.
     pub second: Duration,
     pub queue_bytes: usize,
@@ -57,6 +59,7 @@ impl Options {
         Self {
             retention,
             recipients,
+            needs_precedent: false,
             second: Duration::from_secs(1),
             queue_bytes: QUEUE_BYTES,
         }
@@ -87,6 +90,8 @@ pub(crate) struct Archiver {
     faults: mpsc::UnboundedSender<Fault>,
     /// Whether this member, which has no recipient, has warned that others have one.
     has_met_encryption: AtomicBool,
+    /// [`Options::needs_precedent`], until such a file has been found.
+    needs_precedent: AtomicBool,
     /// Whether segments arrive faster than they are compressed.
     is_behind: AtomicBool,
     /// Whether the last attempt at a base has failed.
@@ -101,13 +106,14 @@ enum Slot {
     Seal,
     Pack,
     Upload,
+    Tail,
     Remember,
     Upkeep,
 }
 
 /// The work that runs, by [`Slot`].
 #[derive(Default)]
-struct Running<'a>([Option<BoxFuture<'a, Outcome>>; 5]);
+struct Running<'a>([Option<BoxFuture<'a, Outcome>>; 6]);
 
 impl Running<'_> {
     /// Waits until some work has ended.
@@ -142,6 +148,7 @@ impl Archiver {
             },
             recipients: options.recipients,
             has_met_encryption: AtomicBool::new(false),
+            needs_precedent: options.needs_precedent.into(),
             is_behind: AtomicBool::new(false),
             has_base_failed: AtomicBool::new(false),
             newest_file: tokio::sync::Mutex::default(),
@@ -204,11 +211,13 @@ impl Archiver {
             has_changes: timeline.change_bytes > 0,
             is_complete: store.feed().is_complete(),
         });
+        let status = self.node.status();
         View {
             now: Instant::now(),
             open,
             allows_archive: store.allows_archive(),
-            is_leader: self.node.status().is_leader(),
+            is_leader: status.is_leader(),
+            has_leader: status.leader != 0,
         }
     }
 
@@ -245,6 +254,10 @@ impl Archiver {
                         .map(move |result| Outcome::Uploaded(span, work::text(result)))
                         .boxed(),
                 )
+            }
+            Action::UploadTail => {
+                let uploading = self.upload_tail().map(work::text);
+                (Slot::Tail, uploading.map(Outcome::TailUploaded).boxed())
             }
             Action::Remember(bytes) => (Slot::Remember, self.remember(bytes).boxed()),
         };

@@ -11,8 +11,8 @@ use kelson_storage::command::{Command, TimelineChange};
 use super::Archiver;
 use super::machine::{Body, Findings, Outcome, Upkeep};
 use crate::archive::catalog::Catalog;
-use crate::archive::deletion;
 use crate::archive::name::{self, Content, File};
+use crate::archive::{check, deletion};
 use crate::base::blocking::spawn_blocking;
 use crate::base::envelope;
 
@@ -89,6 +89,27 @@ impl Archiver {
         self.bucket.put(&name, file).await
     }
 
+    /// Uploads the open segment as far as it has come. The same tail from several members has one name.
+    pub(super) async fn upload_tail(&self) -> io::Result<()> {
+        let Some(tail) = self.node.reader().feed().tail() else {
+            return Ok(());
+        };
+        let (content, recipients) = (Content::Tail(tail.span), self.recipients.clone());
+        // Other members encrypt the archive, and this one must not add plaintext.
+        if !recipients.encrypts() && self.has_met_encryption.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let name = content.name(recipients.encrypts());
+        let file = spawn_blocking(move || envelope::pack(&tail.chunks, &content.label(), &recipients, false))
+            .await??;
+        self.bucket.put(&name, file).await?;
+        tracing::info!(
+            revision = tail.span.to.revision,
+            "archived the last changes, because this member has no leader"
+        );
+        Ok(())
+    }
+
     /// Saves the encoded proofs of what the bucket holds, so that they outlast a restart.
     pub(super) async fn remember(&self, bytes: Vec<u8>) -> Outcome {
         let save = self.memory.save.clone();
@@ -125,6 +146,12 @@ impl Archiver {
 
     /// Lists the files of `timeline`, and checks which of them belong to this member's history.
     async fn list(&self, timeline: u64) -> io::Result<Box<Findings>> {
+        if self.needs_precedent.load(Ordering::Relaxed) {
+            if !check::has_plaintext(&*self.bucket).await? {
+                return Err(io::Error::other(check::plaintext_refusal("--archive-url")));
+            }
+            self.needs_precedent.store(false, Ordering::Relaxed);
+        }
         let mut catalog = Catalog::list(&*self.bucket, Some(timeline)).await?;
         let listing = catalog.timelines.pop().unwrap_or_default();
         // A listed segment was committed before the listing. After this read barrier, the member has

@@ -79,6 +79,10 @@ fn check(builder: &AmazonS3Builder, bucket: &str, region: &str) -> Result<Scheme
             ));
         }
     }
+    // Some stores allow spaces in a secret.
+    if value(Key::SecretAccessKey).is_some_and(|secret| secret.contains(char::is_control)) {
+        return Err("AWS_SECRET_ACCESS_KEY has a line break or another control character".to_owned());
+    }
     let content_type = value(Key::Client(ClientConfigKey::DefaultContentType));
     if content_type.is_some_and(|text| !text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic())) {
         return Err("AWS_DEFAULT_CONTENT_TYPE has an odd character".to_owned());

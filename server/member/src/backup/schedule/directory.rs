@@ -115,6 +115,11 @@ impl Directory {
     }
 }
 
+/// Whether `name` is that of a backup of any member which is not encrypted.
+pub(crate) fn is_plaintext_backup(name: &str) -> bool {
+    name.starts_with("kelson-") && name.trim_end_matches(STALE_SUFFIX).ends_with("Z.db")
+}
+
 fn remove(path: &Path) -> Result<(), Fault> {
     fs::remove_file(path).map_err(|error| Fault::io("remove", path, error))
 }

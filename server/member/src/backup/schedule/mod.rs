@@ -11,7 +11,7 @@ mod directory;
 use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kelson_raft::node::Node;
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::catalog::{Catalog, Entry};
+pub(super) use self::directory::is_plaintext_backup;
 use self::directory::{Backup, Directory};
 use super::file::SnapshotFile;
 use super::freshness::Freshness;
@@ -47,6 +48,9 @@ pub(crate) struct BackupMetrics {
     pub failures: AtomicU64,
     /// Backups with this member's id that were not taken from its data directory.
     pub other_history_files: AtomicU64,
+    /// Whether the member encrypts its data but not its backups or its archive, without the flag that allows
+    /// that.
+    pub is_plaintext: AtomicBool,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -44,7 +44,7 @@ pub(super) const KELSON_ONLY: &[&str] = &[
     "encryption-key-command", "lease-checkpoint-interval", "quota-prefix-bytes", "compact-near-quota",
     "enable-status-page", "leader-priority", "witness", "replica", "self-heal", "self-add", "self-add-instance",
     "self-add-rejoin-delay", "self-add-seeds", "strict-bootstrap", "restored", "new-revision", "keep-revision",
-    "auth-root-password-file", "audit-log",
+    "auth-root-password-file", "audit-log", "allow-plaintext-backups",
 ];
 
 /// The groups of `--help`, and their flags.
@@ -90,6 +90,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             "How far back the archive reaches; from 1m to 90d. Kelson only."),
         flag("archive-recipient", Text, "", Served,
             "Public age keys, separated by commas, that encrypt the archive and scheduled backups. Kelson only."),
+        flag("allow-plaintext-backups", Bool, "false", Served,
+            "Let a member with an encryption key write an archive or scheduled backups without --archive-recipient. Kelson only."),
         flag("response-memory-bytes", Uint, "0", Served,
             "Memory for responses that clients have not read yet; 0: 1 GiB; at least 16 MiB. Kelson only."),
         flag("worker-threads", Text, "auto", Served,

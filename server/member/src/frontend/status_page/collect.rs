@@ -397,6 +397,7 @@ fn backup(context: &ServiceContext) -> report::Backup {
     report::Backup {
         interval_seconds: interval,
         scheduled_time_ms: time.map(|seconds| seconds * 1000),
+        is_plaintext: scheduled.is_plaintext.load(Ordering::Relaxed),
         scheduled_failures: scheduled.failures.load(Ordering::Relaxed),
         snapshot: context
             .shared

@@ -56,6 +56,10 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(report.quotas.flawed_rules.iter().map(prefix_rule));
     problems.extend(backup(report));
     problems.extend(archive(report));
+    problems.extend(report.backup.is_plaintext.then(|| {
+        let text = "The data is encrypted, but its backups are not.";
+        Problem::new(ProblemKind::PlaintextBackup, Some(&report.member_id), text)
+    }));
     problems.extend(report.downgrade.as_ref().map(|version| {
         let text =
             format!("A downgrade to {version} is enabled, and keeps the features of later releases off.");

@@ -363,6 +363,9 @@ pub struct Backup {
     pub interval_seconds: Option<u64>,
     pub scheduled_time_ms: Option<u64>,
     pub scheduled_failures: u64,
+    /// Whether the member encrypts its data, but not its archive or its scheduled backups.
+    #[serde(default)]
+    pub is_plaintext: bool,
     pub snapshot: Option<Snapshot>,
 }
 

@@ -15,10 +15,10 @@ use super::bucket;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::desired::record::{SNAPSHOT_COPY, SNAPSHOT_PART};
 use crate::cluster::run::tell;
+use crate::setup::backup_key::ARCHIVE_KEY;
 use crate::setup::directory::Directory;
-use crate::setup::init::ARCHIVE_KEY;
 use kelson_commands::backup::snapshot::input::{self, Input};
-use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::arguments::{Arguments, environment};
 use kelson_commands::common::flag::KEYS;
 use kelson_commands::common::output::CommandError;
 use kelson_commands::common::progress;
@@ -180,9 +180,8 @@ fn export(
         .args(flags)
         .args(identity.iter().flat_map(|path| [Path::new("--identity"), path]));
     export.arg("--").arg(url).arg(&copy);
-    export.envs(bucket::variables(url, member, root, |name| {
-        std::env::var_os(name)
-    }));
+    let own_names: Vec<_> = environment().into_iter().map(|(name, _)| name).collect();
+    export.envs(bucket::variables(url, member, root, &own_names));
     tell(output_of(&mut export)?.lines().next().unwrap_or_default())?;
     Ok(copy)
 }

@@ -7,6 +7,7 @@
 //! | `seals.rs` | when the open segment ends |
 //! | `queue.rs` | which segment is compressed, uploaded or dropped |
 //! | `survey.rs` | whether the timeline's files are this history's, when a base is due, and what is deleted |
+//! | `tail.rs` | when a member without a leader uploads its open segment |
 //! | `proofs.rs` | what a later process must know to recognize those files |
 //!
 //! Invariant: nothing is written or deleted unless the newest listing has shown that the timeline is
@@ -18,6 +19,7 @@ mod proofs;
 mod queue;
 mod seals;
 mod survey;
+mod tail;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +35,7 @@ use self::queue::Queue;
 use self::seals::Seals;
 pub(super) use self::survey::Findings;
 use self::survey::TimelineSurvey;
+use self::tail::Tail;
 use super::metrics::Task;
 use crate::archive::name::{Base, File};
 
@@ -79,6 +82,7 @@ pub(super) struct View {
     pub open: Option<Open>,
     pub allows_archive: bool,
     pub is_leader: bool,
+    pub has_leader: bool,
 }
 
 /// The segment that is not sealed yet.
@@ -110,6 +114,8 @@ pub(super) enum Action {
         body: Body,
         is_first: bool,
     },
+    /// Uploads the open segment as far as it has come.
+    UploadTail,
     /// Saves these encoded [`Proofs`].
     Remember(Vec<u8>),
     /// Cancels the upkeep that runs, which then has no outcome, and starts this one.
@@ -145,6 +151,7 @@ pub(super) enum Outcome {
     Sealed,
     Packed(Span, Result<Bytes, String>),
     Uploaded(Span, Result<(), String>),
+    TailUploaded(Result<(), String>),
     Remembered,
     /// As for `Sealed`.
     Begun,
@@ -218,6 +225,7 @@ pub(super) struct Machine {
     course: Course,
     seals: Seals,
     queue: Queue,
+    tail: Tail,
     proofs: Proofs,
     stop: Option<Stop>,
     actions: Vec<Action>,
@@ -229,6 +237,7 @@ impl Machine {
             course: Course::Barred(Some(now + rules.seconds(BARRED_SECONDS))),
             seals: Seals::new(now),
             queue: Queue::new(now),
+            tail: Tail::default(),
             stop: None,
             actions: Vec::new(),
             rules,
@@ -293,6 +302,14 @@ impl Machine {
         let (rules, now, actions) = (&self.rules, view.now, &mut self.actions);
         match (outcome, &mut self.course) {
             (Outcome::Sealed, _) => self.seals.finish(now),
+            (Outcome::TailUploaded(result), _) => {
+                self.tail.finish(rules, now, result.is_ok());
+                actions.extend(
+                    result
+                        .err()
+                        .map(|error| Action::Report(Report::Failed(Task::Upload, error))),
+                );
+            }
             (Outcome::Remembered, _) => self.proofs.finish_saving(),
             (Outcome::Packed(span, file), _) => self.queue.finish_packing(rules, now, span, file, actions),
             (Outcome::Uploaded(span, result), course) => {
@@ -347,6 +364,12 @@ impl Machine {
                 let is_stopping = self.stop.is_some();
                 self.actions
                     .extend(self.queue.next_upload(&self.rules, view, is_stopping));
+                if self
+                    .tail
+                    .begins(&self.rules, view, self.queue.is_empty(), is_stopping)
+                {
+                    self.actions.push(Action::UploadTail);
+                }
             }
         }
         self.actions
@@ -403,7 +426,9 @@ impl Machine {
             self.queue.is_empty() && (is_left_to_others || (survey.is_restorable() && !open.has_changes));
         let is_over = view.now >= stop.progressed + rules.seconds(STOP_SECONDS)
             || (is_left_to_others && view.now >= stop.began + rules.seconds(STOP_SHARED_SECONDS));
-        if is_archived && (is_over || (is_sealed && self.proofs.is_saved() && self.takes_segments())) {
+        let is_idle =
+            self.proofs.is_saved() && self.takes_segments() && !(survey.is_own() && self.tail.is_pending());
+        if is_archived && (is_over || (is_sealed && is_idle)) {
             return Some(Ending::Archived);
         }
         is_over.then_some(Ending::Incomplete)

@@ -169,6 +169,7 @@ impl World {
             open: Some(self.disk.open),
             allows_archive: true,
             is_leader: self.is_leader,
+            has_leader: self.has_quorum,
         }
     }
 
@@ -290,6 +291,7 @@ impl World {
                     .extend(result.is_ok().then(|| file(Content::Segment(span))));
                 Outcome::Uploaded(span, result)
             }
+            Action::UploadTail => Outcome::TailUploaded(self.attempt(Task::Upload, "tail")),
             Action::Remember(bytes) => {
                 self.disk.saved = bytes;
                 Outcome::Remembered
@@ -570,6 +572,7 @@ fn a_follower_looks_for_the_leaders_upload_before_it_compresses_anything() {
         open: None,
         allows_archive: true,
         is_leader: false,
+        has_leader: true,
     };
     for (percent, expected) in [(20, (false, false)), (40, (true, false)), (60, (true, true))] {
         let mut queue = Queue::new(now);
@@ -580,5 +583,17 @@ fn a_follower_looks_for_the_leaders_upload_before_it_compresses_anything() {
         let compresses = queue.next_packing(&RULES, now).is_some();
         assert_eq!((looks, compresses), expected, "{percent}%");
         assert_eq!(queue.is_behind(&RULES), compresses, "{percent}%");
+    }
+}
+
+#[test]
+fn only_a_lasting_loss_of_the_leader_uploads_a_tail_and_only_one() {
+    let mut world = World::archiving();
+    for (seconds, tails) in [(2, 0), (60, 1), (60, 2)] {
+        world.has_quorum = false;
+        world.run(seconds);
+        world.has_quorum = true;
+        world.run(20);
+        assert_eq!(world.count("tail"), tails, "{seconds} s");
     }
 }

@@ -1,0 +1,179 @@
+//! [`Job`]: checks a plan for hazards, and writes it.
+
+use kelson_storage::etcd::Merge;
+
+use super::cluster::Cluster;
+use super::findings::{Findings, Origin};
+use super::outlook::Outlook;
+use super::plan::{self, Action, Step, count};
+use super::selection::Selection;
+use super::{
+    controllers, definitions, deleted, encryption, order, orphans, provenance, recreated, terminating,
+};
+use crate::backup::kubernetes::keys::Root;
+use crate::common::arguments::Arguments;
+use crate::common::flag::Flag;
+use crate::common::output::{CommandError, say};
+use crate::common::progress;
+
+/// The flags that allow the write.
+#[rustfmt::skip]
+pub(crate) const WRITE_FLAGS: &[Flag] = &[
+    Flag::switch("apply", "false", "Write. Without it, only show the plan."),
+    Flag::switch("force", "false", "Write although Kubernetes would delete these or other objects, kube-apiserver may not read a \
+        value, or that cannot be checked."),
+];
+
+/// What the flags that both commands have ask for.
+pub(super) struct Job {
+    pub origin: Origin,
+    pub root: Root,
+    pub selection: Selection,
+    /// What to do about a key that has a value which the user may want to keep: [`Action::Replace`],
+    /// [`Action::Skip`] or [`Action::Conflict`].
+    pub on_conflict: Action,
+    pub should_write: bool,
+    is_forced: bool,
+}
+
+/// A plan that has been printed.
+pub(super) struct Plan<'a> {
+    /// The values to write.
+    pub merge: &'a Merge,
+    /// The steps, with those of the keys that existed in the backup first.
+    pub steps: &'a [Step],
+    /// The findings so far.
+    pub findings: Findings,
+    /// The refusal, if a step is a conflict.
+    pub conflicts: Option<String>,
+    /// The words that tell how to continue after a write has failed.
+    pub repeat: &'a str,
+}
+
+impl Job {
+    /// Reads the flags. `select` reads those that select keys, and `skip` names the opposite of `--replace`.
+    pub(super) fn of(
+        arguments: &Arguments,
+        origin: Origin,
+        select: fn(&Arguments, &Root) -> Result<Selection, CommandError>,
+        skip: &str,
+    ) -> Result<Self, CommandError> {
+        let on_conflict = match (arguments.is_set("replace")?, arguments.is_set(skip)?) {
+            (true, true) => {
+                return Err(CommandError::Syntax(format!(
+                    "--replace and --{skip} exclude each other"
+                )));
+            }
+            (true, false) => Action::Replace,
+            (false, true) => Action::Skip,
+            (false, false) => Action::Conflict,
+        };
+        let root = Root::of(arguments)?;
+        Ok(Self {
+            origin,
+            selection: select(arguments, &root)?,
+            root,
+            on_conflict,
+            should_write: arguments.is_set("apply")?,
+            is_forced: arguments.is_set("force")?,
+        })
+    }
+
+    /// Prints the findings of `plan`, and writes it if the flags say so and nothing forbids it. Returns the
+    /// revision of each transaction.
+    pub(super) fn finish(&self, mut plan: Plan<'_>, cluster: &mut Cluster) -> Result<Vec<u64>, CommandError> {
+        let spinner = progress::spinner("checking");
+        self.check(&mut plan, cluster)?;
+        let Plan {
+            merge,
+            steps,
+            mut findings,
+            conflicts,
+            repeat,
+        } = plan;
+        let changes = order::of_changes(steps, merge, &self.root)?;
+        // This check takes seconds, and a dry run is fine while the controllers run.
+        if self.should_write && !self.is_forced && conflicts.is_none() && findings.hazards.is_empty() {
+            controllers::check(&changes, &self.root, cluster, &mut findings);
+        }
+        drop(spinner);
+        for finding in findings.warnings.iter().chain(&findings.hazards) {
+            say(&format!("warning: {finding}\n"));
+        }
+        let hazards = if self.is_forced { 0 } else { findings.hazards.len() };
+        if let Some(why) = conflicts {
+            return Err(CommandError::Failed(format!("nothing was written; {why}")));
+        }
+        if hazards > 0 {
+            let warnings = if hazards == 1 {
+                "warning".to_owned()
+            } else {
+                format!("{hazards} warnings")
+            };
+            return Err(CommandError::Failed(format!(
+                "nothing was written because of the last {warnings}; follow the advice there, or give --force once you have \
+                 ruled the harm out"
+            )));
+        }
+        match self.should_write {
+            true => plan::write(merge, &changes, cluster, repeat),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    /// Adds the warnings and hazards of writing `plan` to its findings.
+    fn check(&self, plan: &mut Plan<'_>, cluster: &mut Cluster) -> Result<(), CommandError> {
+        let Self {
+            origin,
+            root,
+            selection,
+            ..
+        } = self;
+        let Plan {
+            merge,
+            steps,
+            findings,
+            ..
+        } = plan;
+        if count(steps, Action::Leased) > 0 {
+            findings.warnings.push(
+                "keys with a lease are skipped, because their lease has ended or will; their owners write them again".to_owned(),
+            );
+        }
+        if steps
+            .iter()
+            .any(|step| step.changes() && root.contains(&step.key))
+        {
+            findings.warnings.push(
+                "stop kube-controller-manager and all operators first, or they can delete or duplicate objects while only \
+                 some are back; kube-apiserver keeps running".to_owned(),
+            );
+        }
+        if matches!(selection, Selection::Definitions(_)) && count(steps, Action::Create) > 0 {
+            findings.warnings.push(
+                "--crd does not restore what these objects owned, such as Secrets; `history --deletions` lists those, so put them \
+                 back before the operators start".to_owned(),
+            );
+        }
+        let restored = &steps[..steps.partition_point(Step::existed)];
+        terminating::check_objects(restored, root, selection, *origin, findings);
+        terminating::check_containers(restored, root, selection, cluster, findings);
+        definitions::check(merge, restored, root, cluster, findings)?;
+        encryption::check(merge, steps, root, *origin, cluster, findings)?;
+        provenance::check(merge, restored, root, *origin, cluster, findings)?;
+        // What stays is undecided until a flag settles the conflicts.
+        if count(steps, Action::Conflict) == 0 {
+            let mut outlook = Outlook::new(merge, steps, root, cluster);
+            orphans::check(restored, selection, &mut outlook, findings);
+            recreated::check(steps, &mut outlook, findings);
+            deleted::check(steps, &mut outlook, findings);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the error for a plan that cannot be printed. A reader that has gone away must not make a command
+/// that wrote nothing look successful.
+pub(super) fn unprintable(error: &std::io::Error) -> CommandError {
+    CommandError::Failed(format!("cannot write the plan: {error}"))
+}

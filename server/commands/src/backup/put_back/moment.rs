@@ -1,0 +1,159 @@
+//! [`PutBack`]: plans to restore some keys as of one moment. It never deletes.
+
+use std::io::Write;
+
+use kelson_storage::etcd::{KeyFilter, Merge};
+use kelson_storage::key_value::KeyValue;
+
+use super::cluster::Cluster;
+use super::findings::{Findings, Origin};
+use super::job::{Job, Plan, unprintable};
+use super::plan::{self, Action, Step, count, scratch_failed};
+use super::selection::Selection;
+use crate::backup::kubernetes::value::Phase;
+use crate::common::arguments::Arguments;
+use crate::common::blocking::Blocking;
+use crate::common::flag::Flag;
+use crate::common::output::CommandError;
+use crate::common::progress;
+use kelson_member::base::key_text::escape;
+
+/// The flags that say what to do with a key that has another value.
+#[rustfmt::skip]
+pub(crate) const FLAGS: &[Flag] = &[
+    Flag::switch("skip-existing", "false", "Leave keys that exist with other values as they are."),
+    Flag::switch("replace", "false", "Overwrite those keys."),
+];
+
+/// What the flags of `put-back` ask for.
+pub(crate) struct PutBack(Job);
+
+impl PutBack {
+    pub(crate) fn of(arguments: &Arguments, origin: Origin) -> Result<Self, CommandError> {
+        Job::of(arguments, origin, Selection::of, "skip-existing").map(Self)
+    }
+
+    /// Returns the filter for the keys that [`Self::run`] needs.
+    pub(crate) fn filter(&self) -> KeyFilter {
+        self.0.selection.filter(&self.0.root)
+    }
+
+    /// Prints the plan for the keys of `merge`, which [`Self::filter`] has selected, and writes them if the
+    /// flags say so. `moment` describes the state that `merge` holds.
+    pub(crate) fn run(
+        &self,
+        merge: &Merge,
+        moment: &str,
+        client: Blocking,
+        output: &mut dyn Write,
+    ) -> Result<(), CommandError> {
+        let Job {
+            origin,
+            root,
+            selection,
+            ..
+        } = &self.0;
+        if let Some(what) = selection.missing_in(merge, root)? {
+            let origin = origin.name();
+            return Err(CommandError::Failed(format!(
+                "at {moment}, the {origin} does not have {what}; `kelson {origin} history` shows when it existed. If that lists \
+                 nothing, check the name, or use an older backup"
+            )));
+        }
+        let mut cluster = Cluster::new(client);
+        let steps = self.plan(merge, &mut cluster)?;
+        if let Selection::Exact(_) = selection
+            && let Some(step) = steps.iter().find(|step| step.action == Action::Leased)
+        {
+            return Err(CommandError::Failed(format!(
+                "nothing was written; {} had a lease, so only its owner can write it again",
+                escape(&step.key)
+            )));
+        }
+        print(output, &steps, moment).map_err(|error| unprintable(&error))?;
+        let mut findings = Findings::new("give --skip-existing");
+        findings.warnings.extend(selection.neighbors_in(merge, root)?);
+        findings.warnings.extend(selection.left_out_of(merge, root)?);
+        let plan = Plan {
+            merge,
+            steps: &steps,
+            findings,
+            conflicts: describe_conflicts(&steps),
+            repeat: "it is safe to repeat the command",
+        };
+        self.0.finish(plan, &mut cluster)?;
+        Ok(writeln!(output, "{}", summary(&steps, self.0.should_write))?)
+    }
+
+    /// Compares the selected keys of `merge` with the cluster's. The steps are in the order of creation.
+    fn plan(&self, merge: &Merge, cluster: &mut Cluster) -> Result<Vec<Step>, CommandError> {
+        let Job {
+            root,
+            selection,
+            on_conflict,
+            ..
+        } = &self.0;
+        let spinner = progress::spinner("planning");
+        let mut steps = Vec::with_capacity(merge.key_count());
+        for record in merge.records() {
+            let record = record.map_err(scratch_failed)?;
+            let kv = KeyValue::decode(&record).unwrap_or_default();
+            steps.extend(selection.has(root, kv.key).then(|| Step::new(&kv, root)));
+        }
+        steps.sort_by_key(|step| step.create_revision);
+        drop(spinner);
+        let (leased, mut unleased): (Vec<_>, Vec<_>) = steps.iter_mut().partition(|step| step.had_lease);
+        leased.into_iter().for_each(|step| step.action = Action::Leased);
+        plan::compare(
+            &mut unleased,
+            merge,
+            cluster,
+            root,
+            |_, old_value, record| match record {
+                None => Action::Create,
+                Some(record) if record.lease == 0 && old_value == Some(&record.value) => Action::Unchanged,
+                Some(_) => *on_conflict,
+            },
+        )?;
+        Ok(steps)
+    }
+}
+
+fn print(output: &mut dyn Write, steps: &[Step], moment: &str) -> std::io::Result<()> {
+    writeln!(output, "from {moment}:")?;
+    for step in steps {
+        writeln!(output, "{}\t{}", step.action.name(), escape(&step.key))?;
+    }
+    output.flush()
+}
+
+/// Returns the reason for refusing the write, if a step is a conflict.
+fn describe_conflicts(steps: &[Step]) -> Option<String> {
+    let is_being_deleted =
+        |step: &Step| step.action == Action::Conflict && step.present_phase == Some(Phase::Terminating);
+    let advice = match steps.iter().any(is_being_deleted) {
+        true => {
+            "some are terminating, so give --replace to overwrite them, or --skip-existing to let their deletion go on"
+        }
+        false => "give --skip-existing to keep them, or --replace to overwrite them",
+    };
+    let keys = count(steps, Action::Conflict);
+    (keys > 0).then(|| format!("keys that exist with other values: {keys}; {advice}"))
+}
+
+fn summary(steps: &[Step], is_applied: bool) -> String {
+    let actions = [
+        Action::Create,
+        Action::Replace,
+        Action::Unchanged,
+        Action::Skip,
+        Action::Leased,
+    ];
+    let [created, replaced, unchanged, skipped, leased] = actions.map(|action| count(steps, action));
+    let rest = format!("{unchanged} unchanged, {skipped} skipped as existing, {leased} skipped as leased");
+    if is_applied {
+        format!("created {created} keys and replaced {replaced}; {rest}")
+    } else {
+        format!("would create {created} keys and replace {replaced}; {rest}; repeat with --apply")
+    }
+}

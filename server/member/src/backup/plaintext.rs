@@ -1,0 +1,82 @@
+//! Keeps an encrypted member from beginning to write backups that are not encrypted.
+//!
+//! A destination that has such backups already is not new, and they continue. The evidence is in the
+//! destination itself, so it outlasts an upgrade and a restore.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelson_raft::offline::has_records;
+use kelson_storage::disk::read_only::ReadOnlyDisk;
+
+use super::schedule::is_plaintext_backup;
+use crate::archive::check::{has_plaintext, plaintext_refusal};
+use crate::archive::client::User;
+use crate::archive::object_bucket::ObjectBucket;
+use crate::base::blocking::spawn_blocking;
+use crate::base::encryption::KeySource;
+use crate::config::Config;
+use crate::data::data_dir;
+
+/// The time for which a start waits for a destination. A member must start while its bucket is down, and its
+/// archiver then makes the check before its first write.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Whether the member encrypts its data, has backups, and would write them in plaintext without being asked
+/// to.
+pub(crate) fn is_unintended(config: &Config) -> bool {
+    let archive = &config.archive;
+    config.storage.keys != KeySource::None
+        && (archive.location.is_some() || config.auto_backup.is_some())
+        && !archive.recipients.encrypts()
+        && !archive.allows_plaintext
+}
+
+/// Fails if the member is known to begin such backups in a new destination.
+pub(crate) async fn refuse_new_destination(config: &Config) -> Result<(), String> {
+    if !is_unintended(config) {
+        return Ok(());
+    }
+    if let Some(schedule) = config
+        .auto_backup
+        .as_ref()
+        .filter(|_| !may_continue_another(config))
+    {
+        let directory = schedule.directory.clone();
+        let scan = tokio::time::timeout(PATIENCE, spawn_blocking(move || is_new(&directory)));
+        if let Ok(Ok(true)) = scan.await {
+            return Err(plaintext_refusal("--auto-backup-dir"));
+        }
+    }
+    let location = config.archive.location.as_ref();
+    if let Some(Ok(bucket)) = location.map(|location| ObjectBucket::open(location, User::Member, Vec::new()))
+        && let Ok(Ok(false)) = tokio::time::timeout(PATIENCE, has_plaintext(&bucket)).await
+    {
+        return Err(plaintext_refusal("--archive-url"));
+    }
+    Ok(())
+}
+
+/// Whether `directory` is known to have no plaintext backup of any member.
+fn is_new(directory: &Path) -> bool {
+    match std::fs::read_dir(directory) {
+        Ok(entries) => !entries
+            .flatten()
+            .any(|entry| is_plaintext_backup(&entry.file_name().to_string_lossy())),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+/// Whether this is the first start of a member that was restored or joins a cluster. It may take the place of
+/// one whose backups were on another host.
+fn may_continue_another(config: &Config) -> bool {
+    let member = config.data_dir.join("member");
+    let has_run = has_records(&(Arc::new(ReadOnlyDisk::new()) as _), &config.data_dir).unwrap_or(true);
+    let is_restored = member.join(data_dir::WAL_ID).exists();
+    !has_run
+        && (is_restored
+            || config.cluster.joins_existing
+            || config.membership.self_heal
+            || config.self_add.is_some())
+}
