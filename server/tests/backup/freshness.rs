@@ -81,7 +81,7 @@ async fn a_follower_that_cannot_catch_up_refuses() {
 }
 
 #[tokio::test]
-async fn a_deposed_leader_catches_up_first_and_a_member_without_a_leader_sends_what_it_has() {
+async fn a_deposed_leader_catches_up_first_and_a_member_without_a_leader_refuses() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, &kelson(), &[]).await;
@@ -105,10 +105,18 @@ async fn a_deposed_leader_catches_up_first_and_a_member_without_a_leader_sends_w
     leader_first(&mut members).await;
     let reader = Client::of(&members[0]).await;
     members[1..].iter_mut().for_each(Member::kill);
-    assert_eq!(
-        snapshot_revision(&members[0], &reader).await.unwrap(),
-        acknowledged
+    let refusal = snapshot_revision(&members[0], &reader).await.unwrap_err();
+    assert!(
+        refusal.message().contains("kelson snapshot save --allow-stale"),
+        "{refusal}"
     );
+    let line = format!(
+        "snapshot save s.db --allow-stale --endpoints {}",
+        members[0].client_url
+    );
+    run(&kelson(), scratch.path(), &line).unwrap();
+    let status = run(&kelson(), scratch.path(), "snapshot status s.db -w json").unwrap();
+    assert_eq!(number_after(&status, "\"revision\":"), acknowledged);
     members[0].logs(STALE).await;
 }
 

@@ -93,8 +93,15 @@ fn open_file(arguments: &Arguments, scratch: &Path) -> Result<Database, CommandE
     let Input {
         database,
         rescue_report,
+        staleness,
         ..
     } = Input::open(arguments, scratch, false)?;
+    if let Some(refusal) = staleness {
+        return Err(anyhow::anyhow!(
+            "{refusal}. That flag belongs to 'kelson snapshot export', whose file this command accepts"
+        )
+        .into());
+    }
     say(&rescue_report.unwrap_or_default());
     database.verify_digest(&mut progress::bar("verifying", database.bytes()))?;
     Ok(database)

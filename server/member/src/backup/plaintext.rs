@@ -38,11 +38,7 @@ pub(crate) async fn refuse_new_destination(config: &Config) -> Result<(), String
     if !is_unintended(config) {
         return Ok(());
     }
-    if let Some(schedule) = config
-        .auto_backup
-        .as_ref()
-        .filter(|_| !may_continue_another(config))
-    {
+    if let Some(schedule) = config.auto_backup.as_ref().filter(|_| !may_continue(config)) {
         let directory = schedule.directory.clone();
         let scan = tokio::time::timeout(PATIENCE, spawn_blocking(move || is_new(&directory)));
         if let Ok(Ok(true)) = scan.await {
@@ -68,15 +64,38 @@ fn is_new(directory: &Path) -> bool {
     }
 }
 
-/// Whether this is the first start of a member that was restored or joins a cluster. It may take the place of
-/// one whose backups were on another host.
-fn may_continue_another(config: &Config) -> bool {
+/// Returns the contents of [`data_dir::PLAINTEXT_BACKUPS`] for a member with these settings.
+fn plaintext_directory(config: &Config) -> &[u8] {
+    let schedule = config
+        .auto_backup
+        .as_ref()
+        .filter(|_| !config.archive.recipients.encrypts());
+    schedule.map_or(&[], |schedule| schedule.directory.as_os_str().as_encoded_bytes())
+}
+
+/// Records where an encrypted member that serves has its plaintext schedule. A directory that is emptied, such
+/// as a temporary volume, would otherwise look new at the next start.
+pub(crate) async fn note_destination(config: &Config) {
+    if config.storage.keys != KeySource::None {
+        let path = config.data_dir.join("member").join(data_dir::PLAINTEXT_BACKUPS);
+        let directory = plaintext_directory(config).to_owned();
+        // Without the file, the next start only refuses less.
+        let _ = spawn_blocking(move || std::fs::write(path, directory)).await;
+    }
+}
+
+/// Whether the schedule may be an existing one although its directory is empty. A member that was restored or
+/// joins a cluster may take the place of one whose backups were on another host.
+fn may_continue(config: &Config) -> bool {
     let member = config.data_dir.join("member");
-    let has_run = has_records(&(Arc::new(ReadOnlyDisk::new()) as _), &config.data_dir).unwrap_or(true);
-    let is_restored = member.join(data_dir::WAL_ID).exists();
-    !has_run
-        && (is_restored
-            || config.cluster.joins_existing
-            || config.membership.self_heal
-            || config.self_add.is_some())
+    if has_records(&(Arc::new(ReadOnlyDisk::new()) as _), &config.data_dir).unwrap_or(true) {
+        let former = std::fs::read(member.join(data_dir::PLAINTEXT_BACKUPS));
+        return former
+            .ok()
+            .is_none_or(|former| former == plaintext_directory(config));
+    }
+    member.join(data_dir::WAL_ID).exists()
+        || config.cluster.joins_existing
+        || config.membership.self_heal
+        || config.self_add.is_some()
 }

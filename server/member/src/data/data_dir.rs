@@ -49,6 +49,8 @@ const OUTDATED: &str = "member.outdated";
 pub const WAL_ID: &str = "wal-id";
 /// The file in `member` that lists the scheduled backups of this directory's data.
 pub(crate) const BACKUP_CATALOG: &str = "backups.json";
+/// The file with the directory of an encrypted member's plaintext backups; empty if the member makes none.
+pub(crate) const PLAINTEXT_BACKUPS: &str = "plaintext-backups";
 /// The mode nobody needs to worry about.
 const PRIVATE_MODE: u32 = 0o700;
 
@@ -134,6 +136,7 @@ impl DataDir {
     fn remove_leftovers(&self) -> Result<(), String> {
         for (directory, name) in [
             (&self.member, BACKUP_CATALOG),
+            (&self.member, PLAINTEXT_BACKUPS),
             (&self.member, RemovalRecord::FILE),
             (&self.member, WAL_ID),
             (&self.wal, WAL_ID),
@@ -166,7 +169,9 @@ impl DataDir {
         } = &*self;
         let (marker, snap) = (member.join("discard"), member.join("snap"));
         let mut files = Vec::from(["identity", "incarnations"].map(|name| member.join(name)));
-        files.extend([BACKUP_CATALOG, RemovalRecord::FILE, WAL_ID].map(|name| member.join(name)));
+        files.extend(
+            [BACKUP_CATALOG, PLAINTEXT_BACKUPS, RemovalRecord::FILE, WAL_ID].map(|name| member.join(name)),
+        );
         files.extend(names(&snap)?.iter().map(|name| snap.join(name)));
         // `--wal-dir` may be the root of a file system, or be shared with files that are not Kelson's.
         files.extend(

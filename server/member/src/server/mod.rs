@@ -121,7 +121,10 @@ pub async fn run_in(mut host: Host, config: Config) -> Exit {
     let (mut found, mut may_discard) = (None, true);
     loop {
         let ending = match Server::start(&config, &mut host, found.take(), may_discard).await {
-            Ok(Startup::Serving(server)) => server.serve(&config, &mut host).await,
+            Ok(Startup::Serving(server)) => {
+                plaintext::note_destination(&config).await;
+                server.serve(&config, &mut host).await
+            }
             Ok(Startup::Ended(ending)) => ending,
             Err(cause) => return failed(&cause),
         };

@@ -5,6 +5,7 @@ mod bucket;
 mod clouds;
 mod commands;
 mod credentials;
+mod gaps;
 mod init;
 mod isolation;
 mod manual;
@@ -14,6 +15,7 @@ mod s3;
 // The attribute lets clippy see that the functions for `on_each_provider!` are tests.
 #[cfg(test)]
 mod stores;
+mod undo;
 #[cfg(test)]
 mod upkeep;
 
