@@ -252,7 +252,8 @@ def test_reach_production(site):
     assert {finding["check"] for finding in findings} <= {"disk_latency", "slow_link"}, findings
     expect("/app/greeting\nhello\n", site.follow("Practice a restore 1"))
     for host in site.hosts:
-        files = "client-ca.crl client-ca.crt data.keys issued.json kelson.env peer-ca.crt peer.crt peer.key server.crt server.key trust.log"
+        files = ".deployments client-ca.crl client-ca.crt data.keys issued.json kelson.env peer-ca.crl peer-ca.crt peer.crt peer.key"
+        files += " server.crt server.key trust.log"
         assert sorted(host.run("ls -A /etc/kelson").split()) == files.split()
     expect("not the directory of a member", site.fails("./push .=10.0.0.1"))
 
@@ -410,6 +411,31 @@ def test_put_keys_back(site):
         site.workstation.run(f"REVISION={deleted - 1}")
         expect(f"created {len(site.written)} keys", site.follow(put_back))
     site.workstation.run("rm nightly.db incident.db")
+    site.finish()
+
+
+@pytest.mark.release
+def test_undo_changes(site):
+    """The first block selects a period and a user that have no changes here, so the test puts in its own."""
+    site.workstation.run("kelson put /app/greeting wrong --cert app.crt --key app.key; kelson put /app/stray value --cert app.crt --key app.key")
+    last = site.revision()
+    site.wait_for_archive("/app/stray")
+    plan = BLOCKS["Undo a change 1"].replace("deployer --since '10m ago' --until '5m ago'", f"app --from-revision {last - 1}")
+    expect("would create 0 keys, replace 1 and delete 1", site.workstation.run(plan))
+    site.workstation.run(f"kelson snapshot save incident.db; FIRST={last - 1} LAST={last}")
+    site.follow("Undo without an archive 1")
+
+    def put_object(key: str, kind: str, **metadata: str) -> None:
+        site.workstation.run(f"kelson put /registry/{key} '{json.dumps({'apiVersion': 'v1', 'kind': kind, 'metadata': metadata})}'")
+
+    put_object("namespaces/shop", "Namespace", name="shop")
+    put_object("configmaps/shop/prices", "ConfigMap", name="prices", namespace="shop")
+    put_object("namespaces/shop", "Namespace", name="shop", deletionTimestamp="2026-03-08T09:00:00Z")
+    site.workstation.run("kelson del /registry/configmaps/shop/prices; kelson del /registry/namespaces/shop; kelson put /after/shop value")
+    site.wait_for_archive("/after/shop")
+    site.follow("Undo the deletion of a namespace 1")
+    objects = site.workstation.run("kelson get /registry/ --prefix; kelson del /registry/ --prefix; rm incident.db")
+    assert "prices" in objects and "deletionTimestamp" not in objects, objects
     site.finish()
 
 

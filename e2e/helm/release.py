@@ -20,7 +20,7 @@ VALUES = {
     "antiAffinity": "preferred",
     "auth": {"enabled": True, "existingSecret": "kelson-root"},
     "encryption": {"existingSecret": "kelson-keys"},
-    "archive": {"url": "file:///backups/archive"},
+    "archive": {"url": "file:///backups/archive", "allowPlaintext": True},
     "monitoring": {"dashboard": {"enabled": True}},
     "serviceAccount": {"annotations": {"role": "archive"}},
     "resources": {"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"cpu": 2}},

@@ -36,6 +36,9 @@ pub trait Transport: Send + Sync + 'static {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 }
 
+/// Serves one connection of a revoked peer; see [`Listener::on_revoked`].
+pub type RevokedHandler = std::sync::Arc<dyn Fn(Halves) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
+
 /// A bound listener.
 pub trait Listener: Send + 'static {
     /// Waits for the next connection. Returns it with the address from which it comes, if that is known.
@@ -44,4 +47,7 @@ pub trait Listener: Send + 'static {
     fn verifies_certificates(&self) -> bool {
         false
     }
+    /// Sets what happens to a connection whose certificate is valid but revoked. [`Self::accept`] never returns
+    /// such a connection.
+    fn on_revoked(&mut self, _handler: RevokedHandler) {}
 }

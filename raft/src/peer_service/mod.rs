@@ -11,6 +11,7 @@ mod forward;
 mod heartbeat;
 mod members;
 mod raft;
+mod revoked;
 mod room;
 mod snapshot;
 pub(crate) mod validate;
@@ -98,6 +99,10 @@ impl PeerService {
     /// Accepts connections and spawns a task for each, until the node stops.
     pub(crate) async fn listen(self: Arc<Self>, mut listener: Box<dyn Listener>, tasks: Tasks) {
         let is_verified = listener.verifies_certificates();
+        let context = self.context.clone();
+        listener.on_revoked(Arc::new(move |halves| {
+            Box::pin(revoked::refuse(context.clone(), halves))
+        }));
         loop {
             match listener.accept().await {
                 Ok(((reader, writer), source)) => {

@@ -99,6 +99,14 @@ async fn the_first_archive_is_read_and_its_member_opens_whole() {
     assert_same(&report(&member).await, &expected("killed.txt"));
 }
 
+#[test]
+fn the_first_tail_is_read() {
+    let fixtures = Fixtures::unpack_from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/tail/archive.tar.gz"));
+    let url = format!("file://{}", fixtures.path("archive").display());
+    let output = command(KELSON).args(["archive", "history", &url]).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("only-in-the-tail"), "{output:?}");
+}
+
 #[tokio::test]
 #[ignore = "writes the fixture; see README.md"]
 async fn write_fixture() {

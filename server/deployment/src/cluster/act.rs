@@ -12,6 +12,7 @@ use anyhow::anyhow;
 use tokio::time::Instant;
 
 use super::decide;
+use super::deployments::{Claims, Deployments};
 use super::desired::binary::Binary;
 use super::desired::record::Record;
 use super::desired::{Credentials, DesiredMember, Layout, Scope};
@@ -25,7 +26,9 @@ use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::{self, CLUSTER_STATE};
 use crate::setup::secrets::new_token;
 use crate::setup::trust_log::{Change, Log};
-use kelson_member::api::client::ServerHosts;
+use kelson_commands::common::output::say;
+use kelson_member::api::client::{Client, ServerHosts};
+use kelson_member::base::key_text::printable;
 use kelson_member::frontend::status_page::report::Report;
 
 /// Why a step was not carried out.
@@ -56,6 +59,7 @@ pub(super) struct Cluster {
     pub repairs: Vec<String>,
     pub credentials: Credentials,
     pub binary: Binary,
+    pub deployments: Deployments,
     api: Api,
     /// The peer URLs of all current and removed members in the cluster directory. A machine that lists any
     /// other peer shows that this copy of the directory is outdated.
@@ -73,6 +77,7 @@ impl Cluster {
         credentials: Credentials,
         binary: Binary,
         known_peers: BTreeSet<String>,
+        claims: Claims,
     ) -> anyhow::Result<Self> {
         let api = Api::new(&credentials)?;
         let open = |member: &DesiredMember| {
@@ -96,12 +101,13 @@ impl Cluster {
             repairs: Vec::new(),
             credentials,
             binary,
+            deployments: Deployments::new(claims),
             api,
             known_peers,
             began: Instant::now(),
         };
         cluster.refresh();
-        observe::choose_what_is_kept(&mut cluster.sites);
+        observe::choose_kept_files(&mut cluster.sites);
         Ok(cluster)
     }
 
@@ -116,6 +122,37 @@ impl Cluster {
         let mut sites = std::mem::take(&mut self.sites);
         observe::refresh(&mut sites, &self.context());
         self.sites = sites;
+        self.deployments
+            .observe(&mut self.sites, &self.layout.quoted_path);
+    }
+
+    /// Gives the record of deployments to each locked machine that has another. A failure is only a warning,
+    /// because the other machines have the record too, and one full disk must not stop a rescue.
+    pub(super) fn save_deployments(&mut self) {
+        let text = self.deployments.text();
+        let is_due = |site: &&mut Site| {
+            site.intent != Intent::Leave
+                && site.remote.as_ref().is_ok_and(Remote::is_locked)
+                && site.facts.deployments != text
+        };
+        concurrently(self.sites.iter_mut().filter(is_due), |site| {
+            match site.on_machine(|remote, member| remote.write_deployments(member, &text)) {
+                Ok(()) => site.facts.deployments.clone_from(&text),
+                Err(cause) => say(&format!(
+                    "warning: cannot record the deployment on {}\n",
+                    printable(&format!("{cause:#}"))
+                )),
+            }
+        });
+    }
+
+    /// Returns the result of `calls` at the first serving member that completes them.
+    pub(super) fn ask_serving_member<T>(
+        &self,
+        calls: impl AsyncFn(&Client) -> Result<T, tonic::Status>,
+    ) -> Option<T> {
+        let mut serving_sites = self.sites.iter().filter(|site| site.is_serving());
+        serving_sites.find_map(|site| self.api.session(&site.urls().grpc, &calls).ok())
     }
 
     /// Returns the hosts for which a member's certificate may be valid, for each URL that leads to a member.
@@ -166,9 +203,13 @@ impl Cluster {
 
     /// Returns the cluster directory, and the machines as they were last observed.
     pub(super) fn world(&self) -> World {
-        let machines = observe::machines(&self.sites, &self.context());
-        let (undone_change, reverting_flags) =
-            observe::undone_change(&self.sites, &machines, self.credentials.serial.as_deref());
+        let machines = observe::machines(&self.sites, &self.layout.quoted_path, &self.known_peers);
+        let (undone_change, reverting_flags) = observe::undone_change(
+            &self.sites,
+            &machines,
+            self.credentials.serial.as_deref(),
+            self.deployments.claims.allows_revert,
+        );
         let premature_credentials =
             || observe::premature_credentials(&self.sites, &self.credentials, &self.layout.quoted_path);
         let rejecting_sites = self
@@ -223,7 +264,6 @@ impl Cluster {
         Context {
             api: &self.api,
             binary: &self.binary,
-            known_peers: &self.known_peers,
             directory: &self.layout.quoted_path,
             now: self.now(),
         }
@@ -235,6 +275,8 @@ impl Cluster {
         for (site, member) in self.sites.iter_mut().zip(&self.layout.members) {
             site.set_wanted(member.clone());
         }
+        self.deployments
+            .observe(&mut self.sites, &self.layout.quoted_path);
         Ok(())
     }
 
@@ -275,10 +317,7 @@ impl Cluster {
                 let digest = self.binary.digest()?;
                 self.sites[machine].on_machine(|remote, member| remote.upload(member, path, digest))?;
             }
-            Step::Deliver(machine) => {
-                let delivery = self.sites[machine].delivery();
-                self.sites[machine].on_machine(|remote, member| remote.deliver(member, &delivery))?;
-            }
+            Step::Deliver(machine) => self.deliver(machine)?,
             Step::Start(machine) => self.start(machine)?,
             Step::Reboot(machine) => {
                 reboot::carry_out(&mut self.sites[machine], &self.layout.ssh_user)?;
@@ -292,6 +331,8 @@ impl Cluster {
             }
             Step::DropFallback(machine) => self.sites[machine].on_machine(Remote::drop_former)?,
             Step::RollBack(machine) => {
+                self.deployments.note_rollback(&self.sites, machine);
+                self.save_deployments();
                 let wanted = self.sites[machine].wanted.clone();
                 self.sites[machine].on_machine(|remote, member| remote.roll_back(member, &wanted))?;
                 let now = self.now();
@@ -336,6 +377,14 @@ impl Cluster {
             }
         }
         Ok(Vec::new())
+    }
+
+    fn deliver(&mut self, machine: usize) -> anyhow::Result<()> {
+        // The record comes first. After an interruption, the files would otherwise look edited on the machine.
+        self.deployments.note_delivery(&self.sites[machine]);
+        self.save_deployments();
+        let delivery = self.sites[machine].delivery();
+        self.sites[machine].on_machine(|remote, member| remote.deliver(member, &delivery))
     }
 
     fn start(&mut self, machine: usize) -> anyhow::Result<()> {
@@ -408,8 +457,7 @@ impl Cluster {
         if role == Role::Replica {
             self.sites[machine].named_variables.push("ETCD_REPLICA");
             self.set(std::slice::from_ref(&name), "ETCD_REPLICA", "")?;
-            let delivery = self.sites[machine].delivery();
-            self.sites[machine].on_machine(|remote, member| remote.deliver(member, &delivery))?;
+            self.deliver(machine)?;
             lines.push(format!("{name} was a read replica, and is a voter from now on."));
         }
         let member = &self.sites[machine].member;

@@ -26,6 +26,8 @@ pub(super) struct Forecast {
     pub pauses: bool,
     /// Why the run would stop before its end.
     pub refusal: Option<String>,
+    /// What would still differ from the cluster directory at the end.
+    pub leftovers: Vec<String>,
 }
 
 impl Forecast {
@@ -52,7 +54,11 @@ impl Forecast {
                     forecast.refusal = Some(cause);
                     break;
                 }
-                Next::Wait(_) | Next::Done(_) => break,
+                Next::Done(leftovers) => {
+                    forecast.leftovers = leftovers;
+                    break;
+                }
+                Next::Wait(_) => break,
             }
             simulation.settle();
         }

@@ -66,9 +66,11 @@
 //! | `migration` | `adopt` and `leave`, which have their own loop and rules |
 //! | `run` | the confirmation, the locks and the loop |
 //! | `preflight`, `notices`, `ending` | the checks before the first step, the plan's warnings, and the end of a run |
+//! | `peer_access` | revokes the peer certificates of former members |
 //! | `act`, `reboot` | carries out one step |
 //! | `plan`, `forecast` | predicts the steps, and shows them |
 //! | `decide` | chooses the next step, without I/O |
+//! | `deployments` | the record of what was deployed, which tells a new edit from an outdated copy |
 //! | `observe` | gathers what the machines and the members report |
 //! | `remote` | SSH, the script that runs on a machine, and the calls to a member |
 //! | `desired` | reads and validates the cluster directory |
@@ -77,12 +79,14 @@
 mod act;
 mod commands;
 mod decide;
+mod deployments;
 mod desired;
 mod ending;
 mod forecast;
 mod migration;
 mod notices;
 mod observe;
+mod peer_access;
 mod plan;
 mod preflight;
 mod reboot;

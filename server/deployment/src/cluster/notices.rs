@@ -11,6 +11,7 @@ use super::forecast::Forecast;
 use super::observe::Site;
 use super::world::{HostState, Intent, Step, THE_BINARY, World};
 use crate::setup::certificate::Certificate;
+use crate::setup::clients::{self, Issued};
 use crate::setup::directory::Directory;
 use crate::setup::revocation;
 use crate::setup::rotation::Rotation;
@@ -19,7 +20,7 @@ use kelson_commands::diagnosis::status::client_certificates::{InUse, in_use};
 use kelson_member::frontend::status_page::report::Report;
 
 /// How long a member remembers a client that has disconnected, in seconds.
-const CLIENT_MEMORY_SECONDS: u64 = 24 * 60 * 60;
+pub(super) const CLIENT_MEMORY_SECONDS: u64 = 24 * 60 * 60;
 /// Most clients that get a line of their own.
 const CLIENTS_MAX: usize = 10;
 
@@ -265,8 +266,18 @@ fn refusal_of(client: &InUse<'_>, sites: &[&Site], now_ms: u64) -> Option<&'stat
     let certificate = client.certificate;
     let is_being_revoked = |site: &&Site| {
         let undelivered = site.member.log().without(&site.facts.trust_log);
+        let issued = site
+            .wanted
+            .files
+            .get(clients::FILE)
+            .and_then(|record| Issued::parse(record));
+        // A member reports no serial numbers, so the expiry tells the client's keys apart.
+        let is_same = |serial| {
+            let expiry = issued.as_ref().and_then(|issued| issued.expiry_of(serial));
+            expiry.is_none_or(|expiry| expiry.cast_unsigned() == certificate.expiry_ms / 1000)
+        };
         undelivered.changes().any(
-            |change| matches!(change, Change::Revoked { client, .. } if client == certificate.common_name),
+            |change| matches!(change, Change::Revoked { client, serial } if client == certificate.common_name && is_same(serial)),
         )
     };
     let loses_its_ca = |site: &&Site| {

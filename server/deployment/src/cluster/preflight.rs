@@ -134,6 +134,9 @@ pub(super) fn check_peer_ports(
         .partition(|index| world.machines[*index].intent == Intent::Leave);
     let mut warnings = Vec::new();
     for (step, _) in &forecast.steps {
+        if let Step::Bootstrap(founders) = step {
+            warnings.extend(check_founders(cluster, world, founders)?);
+        }
         let Step::AddMember(new) = *step else {
             continue;
         };
@@ -156,23 +159,12 @@ pub(super) fn check_peer_ports(
             let mut failures = Vec::new();
             for &other in &staying {
                 let (from, to) = if is_inbound { (other, new) } else { (new, other) };
-                let Ok(url) = Url::parse(&world.machines[to].peer_urls[0]) else {
-                    continue;
-                };
-                let cause =
-                    match cluster.sites[from].on_machine(|remote, member| remote.dial(member, &url))? {
-                        // The new machine could not open a temporary listener, so a refused connection is the
-                        // expected result.
-                        Dial::Refused if is_inbound && listener.is_none() => continue,
-                        Dial::Connected | Dial::Untried => continue,
-                        Dial::Refused => "the connection is refused".to_owned(),
-                        Dial::Failed(cause) => cause,
-                    };
-                failures.push(format!(
-                    "{} cannot connect to {} ({cause})",
-                    world.machines[from].address,
-                    url.authority()
-                ));
+                failures.extend(failed_link(
+                    cluster,
+                    world,
+                    [from, to],
+                    !is_inbound || listener.is_some(),
+                )?);
             }
             // One failed link is enough, because it may be the leader's.
             if !leaving.is_empty() && !failures.is_empty() {
@@ -191,6 +183,61 @@ pub(super) fn check_peer_ports(
         }
     }
     Ok(warnings)
+}
+
+/// Tests the connections between the `founders` of a new cluster. Returns a warning for each that fails, or
+/// an error if they could elect no leader.
+fn check_founders(cluster: &mut Cluster, world: &World, founders: &[usize]) -> anyhow::Result<Vec<String>> {
+    let mut failures = Vec::new();
+    let mut reached_counts = vec![1; founders.len()];
+    for &to in founders.iter().filter(|_| founders.len() > 1) {
+        let listener = cluster.sites[to].on_machine(|remote, member| remote.listen_for_peers(member))?;
+        for (&from, count) in founders
+            .iter()
+            .zip(&mut reached_counts)
+            .filter(|(from, _)| **from != to)
+        {
+            let failure = failed_link(cluster, world, [from, to], listener.is_some())?;
+            *count += usize::from(failure.is_none());
+            failures.extend(failure);
+        }
+    }
+    if reached_counts.iter().all(|count| 2 * count <= founders.len()) {
+        bail!(
+            "the members could not form a cluster: {}. Open the peer port in the firewalls, and run the command again",
+            failures.join("; ")
+        );
+    }
+    Ok(failures
+        .iter()
+        .map(|failure| format!("A member may not be able to join: {failure}."))
+        .collect())
+}
+
+/// Describes why the machine `from` cannot connect to the peer port of `to`. Unless that port `is_open`, a
+/// refused connection is the expected result.
+fn failed_link(
+    cluster: &mut Cluster,
+    world: &World,
+    [from, to]: [usize; 2],
+    is_open: bool,
+) -> anyhow::Result<Option<String>> {
+    let Some(url) = Url::parse(&world.machines[to].peer_urls[0])
+        .ok()
+        .filter(Url::is_tcp)
+    else {
+        return Ok(None);
+    };
+    let cause = match cluster.sites[from].on_machine(|remote, member| remote.dial(member, &url))? {
+        Dial::Refused if is_open => "the connection is refused".to_owned(),
+        Dial::Connected | Dial::Untried | Dial::Refused => return Ok(None),
+        Dial::Failed(cause) => cause,
+    };
+    Ok(Some(format!(
+        "{} cannot connect to {} ({cause})",
+        world.machines[from].address,
+        url.authority()
+    )))
 }
 
 /// Checks that each machine has the free space that its steps need. Otherwise a disk could fill up halfway,

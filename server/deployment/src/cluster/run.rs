@@ -24,7 +24,7 @@ use super::forecast::Forecast;
 use super::observe::Unreachable;
 use super::remote::pause;
 use super::world::{Goal, HostState, Intent, Next, Reach, Restarts, RunState, Step, World};
-use super::{ending, notices, plan, preflight};
+use super::{deployments, ending, notices, peer_access, plan, preflight};
 use crate::setup::directory::Directory;
 use kelson_commands::common::output::{CommandError, print, say};
 use kelson_member::base::key_text::printable;
@@ -102,9 +102,14 @@ impl Run {
     /// from the cluster directory, or `None` after a dry run.
     pub(super) fn begin(
         &mut self,
-        directory: Directory,
+        mut directory: Directory,
         consent: Consent,
     ) -> Result<Option<Vec<String>>, CommandError> {
+        if let Some(announcement) = self.plan_revocations(&mut directory)? {
+            self.warnings.push(announcement);
+        }
+        self.warnings
+            .extend(peer_access::warnings(&self.cluster, &directory));
         let replaces_cas = self
             .cluster
             .sites
@@ -120,7 +125,7 @@ impl Run {
             let note = "This command also changes the cluster directory, so back it up again afterwards.";
             self.warnings.push(note.to_owned());
         }
-        let has_work = self.show_plan()? || directory.has_changes() || self.has_further_stages;
+        let has_work = self.show_plan(consent)? || directory.has_changes() || self.has_further_stages;
         match consent {
             Consent::DryRun => return tell("This was a dry run, and nothing was changed.").map(|()| None),
             Consent::Ask if has_work => ask()?,
@@ -136,7 +141,36 @@ impl Run {
         // The cluster directory changes first. Otherwise an interruption could leave a new key only on a
         // machine.
         self.cluster.commit(directory)?;
-        self.converge(may_act).map(Some)
+        let mut leftovers = self.converge(may_act)?;
+        // A member that has not left yet needs its certificate, so the revocation follows the removal.
+        let mut directory = Directory::open(&self.cluster.root)?;
+        if may_act && let Some(announcement) = self.plan_revocations(&mut directory)? {
+            tell(&format!("==> {announcement}"))?;
+            self.cluster.commit(directory)?;
+            leftovers = self.take_steps(may_act)?;
+        }
+        let is_applied = self
+            .cluster
+            .sites
+            .iter()
+            .all(|site| (site.intent, site.scope) == (Intent::Keep, Scope::Everything));
+        if may_act && is_applied && leftovers.is_empty() && self.cluster.deployments.is_partial() {
+            deployments::mark(&self.cluster.root);
+        }
+        Ok(Some(leftovers))
+    }
+
+    /// Plans to revoke the peer certificates of the members that have left, and describes that.
+    fn plan_revocations(&mut self, directory: &mut Directory) -> anyhow::Result<Option<String>> {
+        let names = peer_access::plan_revocations(&self.cluster, directory)?;
+        if names.is_empty() {
+            return Ok(None);
+        }
+        self.cluster.reload(directory)?;
+        Ok(Some(format!(
+            "Revoke the former peer certificate of {}.",
+            names.join(", ")
+        )))
     }
 
     /// After [`Self::begin`], applies further changes of `directory` under the same consent and the same
@@ -156,7 +190,7 @@ impl Run {
     }
 
     /// Prints the plan, unless it would end in a refusal. Returns whether it has any step.
-    fn show_plan(&mut self) -> Result<bool, CommandError> {
+    fn show_plan(&mut self, consent: Consent) -> Result<bool, CommandError> {
         // A plan that was made during an election would take healthy members for failed ones.
         if self.goal.restarts != Restarts::CopyOnly {
             self.await_settling();
@@ -187,6 +221,10 @@ impl Run {
         } else {
             ""
         })?;
+        if consent == Consent::DryRun {
+            (forecast.leftovers.iter())
+                .try_for_each(|leftover| tell(&format!("This would remain: {leftover}.")))?;
+        }
         Ok(!forecast.steps.is_empty())
     }
 
@@ -270,6 +308,10 @@ impl Run {
         let before = self.cluster.world();
         self.run_state.note_beginning(&before);
         let outcome = self.take_steps(may_act);
+        if outcome.is_ok() {
+            self.cluster.deployments.note_end(&self.cluster.sites);
+        }
+        self.cluster.save_deployments();
         // A failure to undo is only printed, so that the command's error stays the run's own failure.
         if let Err(cause) = self.undo_temporary_changes(&before, outcome.is_err()) {
             say(&format!("kelson cluster: {}\n", printable(&cause.to_string())));

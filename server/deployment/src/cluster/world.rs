@@ -451,7 +451,7 @@ impl World {
         if !self.reverting_flags.is_empty() {
             refusal += &format!(
                 ". If you reverted the setting on purpose, as with git revert, pull would restore the unwanted value. In that case, \
-                 run 'kelson cluster apply {directory} {}' instead",
+                 run 'kelson cluster apply {directory} {}' instead, or add --allow-revert",
                 self.reverting_flags.join(" ")
             );
         }

@@ -18,6 +18,7 @@
 //! | `runnable` | checks that a server can be installed, and that etcd accepts its settings |
 //! | `client` | calls the machine's member |
 //! | `unit_settings` | the settings with which etcd's unit would start |
+//! | `unit_text` | the files of a unit |
 //! | `invocation` | the flags and the variables of a server |
 //! | `unit`, `account`, `process`, `paths`, `system` | systemd, users, `/proc`, files and other programs |
 //! | `protocol` | the requests to the agent, and its replies |
@@ -40,6 +41,7 @@ mod shadow;
 mod system;
 mod unit;
 mod unit_settings;
+mod unit_text;
 
 pub(super) use self::invocation::environment_file;
 pub(super) use self::unit::is_name_for_etcd;

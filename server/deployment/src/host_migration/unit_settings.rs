@@ -14,7 +14,7 @@ use std::path::Path;
 
 use super::invocation::ServerInvocation;
 use super::unit::Unit;
-use super::{paths, system};
+use super::{paths, system, unit_text};
 use crate::setup::env_file::{self, Variables};
 use crate::setup::settings::{self, Files, Sources};
 use kelson_member::config::flags::releases::Release;
@@ -155,9 +155,28 @@ impl EtcdCommand {
     }
 }
 
+/// Returns the assignments of `Environment=` in the `text` of the unit `name`. An empty line resets them.
+fn written_assignments(text: &str, name: &str) -> Vec<String> {
+    let mut assignments = Vec::new();
+    for (_, line) in unit_text::settings_in(text, "Service")
+        .iter()
+        .filter(|(setting, _)| setting == "Environment")
+    {
+        match shlex::split(&unit_text::expand(line, name).replace("%%", "%")) {
+            Some(words) if words.is_empty() => assignments.clear(),
+            words => assignments.extend(words.unwrap_or_default()),
+        }
+    }
+    assignments
+}
+
 /// Returns the variables of `Environment=` and `EnvironmentFile=`.
 fn variables_of(unit: &Unit) -> Variables {
-    let assignments = shlex::split(&unit.property("Environment")).unwrap_or_default();
+    let mut assignments = shlex::split(&unit.property("Environment")).unwrap_or_default();
+    // systemd 239 prints this word in place of each assignment that has a space.
+    if assignments.iter().any(|assignment| assignment == "[unprintable]") {
+        assignments.splice(..0, written_assignments(&unit_text::text_of(unit), &unit.name));
+    }
     let pairs = assignments
         .iter()
         .filter_map(|assignment| assignment.split_once('='));
@@ -247,6 +266,12 @@ mod tests {
         ] {
             assert!(of_script(lines).is_none(), "{lines}");
         }
+    }
+
+    #[test]
+    fn the_text_of_a_unit_gives_the_assignments_that_systemctl_hides() {
+        let text = "[Service]\nEnvironment=OLD=1\nEnvironment=\nEnvironment=\"OPTS=--name %i\" A=1\n";
+        assert_eq!(written_assignments(text, "etcd@a"), ["OPTS=--name a", "A=1"]);
     }
 
     #[test]

@@ -23,7 +23,7 @@ const CA_VALIDITY: Duration = Duration::days(3650);
 pub(super) const VALIDITY: Duration = Duration::days(365);
 /// How long before its creation a certificate becomes valid, so that a machine whose clock is behind accepts
 /// it.
-const BACKDATING: Duration = Duration::days(1);
+pub(super) const BACKDATING: Duration = Duration::days(1);
 
 const CANNOT_ISSUE: &str = "cannot issue a certificate";
 

@@ -10,6 +10,7 @@ use rcgen::{PublicKeyData, SanType, SignatureAlgorithm};
 use time::OffsetDateTime;
 use x509_parser::prelude::{GeneralName, ParsedExtension, X509Certificate};
 
+use super::digest::sha256_hex;
 use super::directory::Directory;
 use kelson_member::base::clock::wall_time;
 use kelson_member::base::key_text::bounded;
@@ -97,8 +98,13 @@ impl Certificate {
     }
 
     /// Whether `other` is for the same key.
-    pub(super) fn has_key_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_key_of(&self, other: &Self) -> bool {
         self.parsed().public_key().raw == other.parsed().public_key().raw
+    }
+
+    /// Returns a name for its key.
+    pub(crate) fn key_digest(&self) -> String {
+        sha256_hex(self.parsed().public_key().raw)[..32].to_owned()
     }
 
     pub(super) fn is_ca(&self) -> bool {

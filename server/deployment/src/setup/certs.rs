@@ -8,7 +8,7 @@ use time::OffsetDateTime;
 
 use super::authority::{Authority, CLIENT_CA, PEER_CA};
 use super::certificate::{Certificate, now};
-use super::clients::Issued;
+use super::clients::{self, Issued};
 use super::directory::{Directory, TOP_LEVEL};
 use super::names::{MemberAddress, check_client};
 use super::revocation::{self, Revoked};
@@ -19,6 +19,7 @@ use super::trust_log::Log;
 use super::{contradictions, directory_operand, members, renewal, scripts};
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::{CommandError, say};
 use kelson_member::base::escape::shell_word;
 use kelson_member::base::key_text::printable;
@@ -52,22 +53,23 @@ pub const GROUP: Command = Command {
         },
         Command {
             name: "certs client",
-            synopsis: "DIR NAME",
+            synopsis: "DIR NAME [flags]",
             summary: "Issue a certificate for an application.",
             about: "Write NAME.crt and NAME.key into DIR. With auth enabled, their holder is the user NAME.",
             takes: Takes::Operands(&["directory", "name"]),
-            flags: &[],
+            flags: &[&[Flag::switch("new-key", "false", "Give an existing client a second key. Its former files move to DIR/.rekeyed, and stay \
+                    valid until `kelson certs revoke --older`.")]],
             run: client,
         },
         Command {
             name: "certs revoke",
-            synopsis: "DIR NAME",
+            synopsis: "DIR NAME [flags]",
             summary: "Revoke all certificates of a client.",
             about: "Put every certificate of the client NAME on the revocation list, and move its files to DIR/.revoked. \
                     `kelson cluster apply` then deploys that list, and the members close the client's connections. \
                     The client that DIR/cluster.env names gets a new key at once.",
             takes: Takes::Operands(&["directory", "name"]),
-            flags: &[],
+            flags: &[&[Flag::switch("older", "false", "Revoke only the keys that the client had before the one in NAME.key.")]],
             run: revoke,
         },
         Command {
@@ -233,11 +235,14 @@ fn client(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     let name = &arguments.operands[1];
     check_client(name).map_err(syntax_error)?;
     let mut directory = open_for_change(arguments)?;
+    if arguments.is_set("new-key")? {
+        return rekey(directory, name, &arguments.operands[0], output);
+    }
     let files = ["crt", "key"].map(|end| format!("{name}.{end}"));
     if let Some(file) = files.iter().find(|file| directory.has(file)) {
         let file = directory.show(file);
         return Err(anyhow!(
-            "{file} exists; 'kelson certs renew' renews it. For a new key, first run 'kelson certs revoke'"
+            "{file} exists; 'kelson certs renew' renews it. For a second key, add --new-key"
         )
         .into());
     }
@@ -255,11 +260,46 @@ fn client(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     )?)
 }
 
+fn rekey(
+    mut directory: Directory,
+    name: &str,
+    path: &str,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let authority = Authority::for_issuing(&directory, CLIENT_CA)?;
+    let issuance_record = Issued::read(&directory, &authority)?;
+    let former = clients::named(&directory, &authority.certificate, name)?.certificate;
+    let pair = authority.rekey(&former)?;
+    let destination = directory.unused_subdirectory(&format!(".rekeyed/{name}."));
+    for (file, contents) in [
+        (format!("{name}.key"), pair.key),
+        (format!("{name}.crt"), pair.certificate),
+    ] {
+        // The client may have taken its key away.
+        if directory.has(&file) {
+            directory.relocate_file(&file, &format!("{destination}/{file}"))?;
+        }
+        directory.create(&file, contents);
+    }
+    issuance_record.write(&mut directory, &authority)?;
+    directory.commit()?;
+    let quoted_path = printable(&shell_word(path));
+    Ok(writeln!(
+        output,
+        "Issued a new key for {name}. The former key stays valid. Give the application {name}.crt and {name}.key, and then run:\n\n  \
+         kelson certs revoke {quoted_path} {name} --older\n  kelson cluster apply {quoted_path}"
+    )?)
+}
+
 fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let name = &arguments.operands[1];
     check_client(name).map_err(syntax_error)?;
     let mut directory = open_for_change(arguments)?;
-    let revocation = revocation::revoke(&mut directory, name)?;
+    let keeps_present_key = arguments.is_set("older")?;
+    let revocation = match keeps_present_key {
+        true => revocation::revoke_older(&mut directory, name)?,
+        false => revocation::revoke(&mut directory, name)?,
+    };
     scripts::warn_of_unchecked(&directory);
     directory.commit()?;
     let quoted_path = printable(&shell_word(&arguments.operands[0]));
@@ -283,6 +323,7 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
             "The 'kelson cluster' commands need {stem}.crt, so it was issued again with a new {stem}.key. \
              Replace any copies of both."
         )?,
+        None if keeps_present_key => writeln!(output, "{name}.key stays valid.")?,
         None => writeln!(
             output,
             "For a new key, run 'kelson certs client {quoted_path} {name}'."

@@ -5,7 +5,9 @@
 //! revocation needs its serial number. The machines get the record too, so that every copy of the directory
 //! can learn those numbers.
 
-use anyhow::{Context, anyhow};
+use std::collections::BTreeSet;
+
+use anyhow::{Context, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
@@ -42,6 +44,17 @@ pub(super) fn of(directory: &Directory, ca: &Certificate) -> anyhow::Result<Vec<
     Ok(clients)
 }
 
+/// Returns the client whose files have the stem `name`.
+pub(super) fn named(directory: &Directory, ca: &Certificate, name: &str) -> anyhow::Result<Client> {
+    let client = of(directory, ca)?.into_iter().find(|client| client.stem == name);
+    client.with_context(|| {
+        format!(
+            "{} is missing, or is no client certificate of the cluster's CA",
+            directory.show(&format!("{name}.crt"))
+        )
+    })
+}
+
 /// The certificates that the client CA has issued to clients.
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Issued {
@@ -55,6 +68,29 @@ struct Entry {
     common_name: String,
     /// In hexadecimal.
     serial: String,
+    /// Absent from the entries of releases before 0.11.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    details: Option<Details>,
+}
+
+#[derive(Clone, Deserialize, PartialEq, Serialize)]
+struct Details {
+    /// See [`Certificate::key_digest`].
+    key: String,
+    /// A Unix time.
+    expiry: i64,
+}
+
+impl Entry {
+    fn is_same(&self, other: &Self) -> bool {
+        (&self.common_name, &self.serial) == (&other.common_name, &other.serial)
+    }
+
+    fn serial(&self) -> anyhow::Result<Vec<u8>> {
+        let number = x509_parser::num_bigint::BigUint::parse_bytes(self.serial.as_bytes(), 16);
+        let number = number.with_context(|| format!("{:?} in {FILE} is not a serial number", self.serial))?;
+        Ok(number.to_bytes_be())
+    }
 }
 
 impl Issued {
@@ -101,7 +137,11 @@ impl Issued {
 
     /// Adds the certificates of `other` that this record lacks.
     pub(crate) fn merge(&mut self, other: &Self) {
-        self.certificates.extend(other.without(self).certificates);
+        other
+            .certificates
+            .iter()
+            .cloned()
+            .for_each(|entry| self.add(entry));
         self.incomplete_until = self.incomplete_until.max(other.incomplete_until);
     }
 
@@ -109,7 +149,7 @@ impl Issued {
     pub(crate) fn without(&self, other: &Self) -> Self {
         let mut rest = self.clone();
         rest.certificates
-            .retain(|entry| !other.certificates.contains(entry));
+            .retain(|entry| !other.certificates.iter().any(|known| known.is_same(entry)));
         rest
     }
 
@@ -125,17 +165,62 @@ impl Issued {
 
     /// Returns the serial numbers of all certificates with `common_name`.
     pub(super) fn serials_of(&self, common_name: &str) -> anyhow::Result<Vec<Vec<u8>>> {
-        let entries = self
+        self.entries_of(common_name).map(Entry::serial).collect()
+    }
+
+    /// Returns the serial numbers of the client's certificates for other keys than that of `present`. Fails
+    /// unless there is such a key, and `present` has the newest.
+    pub(super) fn serials_of_older_keys(&self, present: &Certificate) -> anyhow::Result<BTreeSet<Vec<u8>>> {
+        let (name, own_key) = (present.common_name(), present.key_digest());
+        let details = || self.entries_of(&name).filter_map(|entry| entry.details.as_ref());
+        let first_expiry = |key: &str| details().filter(|own| own.key == key).map(|own| own.expiry).min();
+        let newest_other = details()
+            .filter(|other| other.key != own_key)
+            .map(|other| first_expiry(&other.key))
+            .max();
+        match newest_other {
+            None => bail!(
+                "the cluster directory has no record of an older key of {name}. 'kelson certs client --new-key' issues a second key"
+            ),
+            Some(expiry) if expiry > first_expiry(&own_key) => {
+                bail!(
+                    "{name} has a newer key than the one in this copy of the cluster directory. Use the copy that has issued that key"
+                )
+            }
+            Some(_) => {}
+        }
+        let is_older = |entry: &&Entry| {
+            entry
+                .details
+                .as_ref()
+                .is_none_or(|details| details.key != own_key)
+        };
+        self.entries_of(&name)
+            .filter(is_older)
+            .map(Entry::serial)
+            .collect()
+    }
+
+    /// Returns the Unix time at which the certificate with the hexadecimal `serial` expires, if that is known.
+    pub(crate) fn expiry_of(&self, serial: &str) -> Option<i64> {
+        let entry = self
             .certificates
             .iter()
-            .filter(|entry| entry.common_name == common_name);
-        let serial = |entry: &Entry| {
-            let number = x509_parser::num_bigint::BigUint::parse_bytes(entry.serial.as_bytes(), 16);
-            let number =
-                number.with_context(|| format!("{:?} in {FILE} is not a serial number", entry.serial))?;
-            Ok(number.to_bytes_be())
-        };
-        entries.map(serial).collect()
+            .find(|entry| entry.serial == serial.trim_start_matches('0'))?;
+        Some(entry.details.as_ref()?.expiry)
+    }
+
+    fn entries_of(&self, common_name: &str) -> impl Iterator<Item = &Entry> {
+        self.certificates
+            .iter()
+            .filter(move |entry| entry.common_name == common_name)
+    }
+
+    fn add(&mut self, entry: Entry) {
+        match self.certificates.iter_mut().find(|known| known.is_same(&entry)) {
+            Some(known) => known.details = known.details.take().or(entry.details),
+            None => self.certificates.push(entry),
+        }
     }
 
     /// Returns until when a certificate may be valid that the record lacks, if there can be one.
@@ -147,13 +232,14 @@ impl Issued {
     /// Records each client certificate of `authority` that the directory has now.
     fn add_present(&mut self, directory: &Directory, authority: &Authority) -> anyhow::Result<()> {
         for Client { certificate, .. } in of(directory, &authority.certificate)? {
-            let entry = Entry {
+            self.add(Entry {
                 common_name: certificate.common_name(),
                 serial: certificate.parsed().serial.to_str_radix(16),
-            };
-            if !self.certificates.contains(&entry) {
-                self.certificates.push(entry);
-            }
+                details: Some(Details {
+                    key: certificate.key_digest(),
+                    expiry: certificate.expiry().unix_timestamp(),
+                }),
+            });
         }
         Ok(())
     }

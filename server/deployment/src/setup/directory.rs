@@ -120,11 +120,6 @@ impl Directory {
         self.planned_change(path).is_some()
     }
 
-    /// Returns when the file `path` was last written, in seconds since 1970. A planned change does not count.
-    pub(crate) fn modified_at(&self, path: &str) -> Option<i64> {
-        Some(self.path(path).metadata().ok()?.mtime())
-    }
-
     fn is_relocated(&self, path: impl AsRef<Path>) -> bool {
         self.removals.contains(&self.root.join(path))
     }

@@ -11,6 +11,7 @@ use super::clients::Issued;
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, quoted};
 use super::names::{MemberAddress, check_login};
+use super::peer_list;
 use super::revocation::{self, Revoked};
 use super::server_names::{self, ServerNames};
 use super::syntax_error;
@@ -156,6 +157,7 @@ fn create(
     // The members load a changed list without a restart, but only a list that they have started with.
     Revoked::default().sign(&mut directory, &client_ca)?;
     revocation::copy_to_members(&mut directory)?;
+    peer_list::plan(&mut directory, &[], &Default::default())?;
     if let Some(archive) = &archive {
         archive.copy_files(&mut directory)?;
     }

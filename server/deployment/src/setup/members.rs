@@ -115,6 +115,18 @@ pub(crate) fn removed(directory: &Directory, name: &str) -> Vec<String> {
         .collect()
 }
 
+/// Returns the subdirectories of all members that were removed.
+pub(crate) fn all_removed(directory: &Directory) -> anyhow::Result<Vec<String>> {
+    if directory.is_missing(".removed") {
+        return Ok(Vec::new());
+    }
+    let paths = directory
+        .names(".removed")?
+        .into_iter()
+        .map(|name| format!(".removed/{name}"));
+    Ok(paths.filter(|path| directory.has(&path_of(path))).collect())
+}
+
 fn removed_paths(name: &str) -> impl Iterator<Item = String> {
     (1..).map(move |number: u64| format!(".removed/{name}.{number}"))
 }

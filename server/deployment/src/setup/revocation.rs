@@ -1,4 +1,4 @@
-//! [`Revoked`]: the client CA's revocation list; and [`revoke`], which puts a client on it.
+//! [`Revoked`]: a revocation list, by default the client CA's; and [`revoke`], which puts a client on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,6 +82,25 @@ impl Revoked {
         self.issuer == other.issuer
     }
 
+    /// Whether the common name of the list's CA begins with `prefix`.
+    pub(super) fn has_issuer_named(&self, prefix: &str) -> bool {
+        X509Name::from_der(&self.issuer).is_ok_and(|(_, name)| {
+            name.iter_common_name()
+                .any(|name| name.as_str().is_ok_and(|name| name.starts_with(prefix)))
+        })
+    }
+
+    /// Whether this list has all certificates of `other`.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        other.times.keys().all(|serial| self.has_serial(serial))
+    }
+
+    pub(super) fn add(&mut self, serials: impl IntoIterator<Item = Vec<u8>>) {
+        for serial in serials {
+            self.times.entry(serial).or_insert_with(now);
+        }
+    }
+
     /// Adds the certificates of `other`.
     pub(super) fn merge(&mut self, other: &Self) {
         for (serial, time) in &other.times {
@@ -110,17 +129,19 @@ impl Revoked {
 
     /// Plans a newly signed list at the top of the directory. The members' copies stay as they are.
     pub(super) fn sign(&self, directory: &mut Directory, authority: &Authority) -> anyhow::Result<()> {
+        directory.put(FILE, self.signed_by(authority)?);
+        Ok(())
+    }
+
+    /// Returns the next version of the list, in DER.
+    pub(super) fn signed_by(&self, authority: &Authority) -> anyhow::Result<Vec<u8>> {
         let entries = self.times.iter().map(|(serial, time)| RevokedCertParams {
             serial_number: serial.clone().into(),
             revocation_time: *time,
             reason_code: None,
             invalidity_date: None,
         });
-        directory.put(
-            FILE,
-            authority.sign_list(entries.collect(), self.number.saturating_add(1))?,
-        );
-        Ok(())
+        authority.sign_list(entries.collect(), self.number.saturating_add(1))
     }
 }
 
@@ -180,9 +201,7 @@ pub(super) fn restore_logged(directory: &mut Directory) -> anyhow::Result<bool> 
     };
     let mut list = Revoked::default();
     copies.iter().for_each(|copy| list.merge(copy));
-    for serial in serials {
-        list.times.entry(serial).or_insert_with(now);
-    }
+    list.add(serials);
     list.sign(directory, &authority)?;
     copy_to_members(directory)?;
     Ok(true)
@@ -247,6 +266,25 @@ pub(super) fn revoke(directory: &mut Directory, name: &str) -> anyhow::Result<Re
     })
 }
 
+/// Plans to revoke the certificates of the keys that the client `name` had before the one in its files.
+pub(super) fn revoke_older(directory: &mut Directory, name: &str) -> anyhow::Result<Revocation> {
+    let authority = Authority::read(directory, CLIENT_CA)?;
+    let issuance_record = Issued::read(directory, &authority)?;
+    let Client { certificate, .. } = clients::named(directory, &authority.certificate, name)?;
+    let serials = issuance_record.serials_of_older_keys(&certificate)?;
+    find_workstation_client(directory, &[], &serials)?;
+    restore_logged(directory)?;
+    add_to_list(directory, &authority, &certificate.common_name(), &serials)?;
+    plan_crl_setting(directory)?;
+    let incomplete_until = issuance_record.incomplete_until();
+    issuance_record.write(directory, &authority)?;
+    Ok(Revocation {
+        count: serials.len(),
+        successor: None,
+        incomplete_until,
+    })
+}
+
 /// Plans to put `serials` of the client `common_name` on the list, and into the members' logs. Returns
 /// whether the list has grown.
 pub(super) fn add_to_list(
@@ -257,8 +295,8 @@ pub(super) fn add_to_list(
 ) -> anyhow::Result<bool> {
     let mut revocation_list = Revoked::read(directory)?;
     let previous_count = revocation_list.count();
+    revocation_list.add(serials.iter().cloned());
     for serial in serials {
-        revocation_list.times.entry(serial.clone()).or_insert_with(now);
         trust_log::record(
             directory,
             Change::Revoked {

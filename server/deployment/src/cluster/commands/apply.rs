@@ -9,6 +9,7 @@ use super::shared::{self, BINARY, CONNECTION, CONSENT};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::destinations::{ARCHIVE_URL, BACKUP_DIR};
 use crate::cluster::desired::{DesiredMember, Layout, MemberLocation, Scope};
+use crate::cluster::peer_access;
 use crate::cluster::run::{Consent, Run};
 use crate::cluster::world::{Goal, Intent, Restarts};
 use crate::setup::backup_key::RECIPIENT;
@@ -101,6 +102,7 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut cluster = shared::connect(arguments, &mut directory, locations, |_| {
         (Intent::Keep, Scope::Everything)
     })?;
+    peer_access::plan_list(&mut cluster, &mut directory, true)?;
     for (variable, is_new) in assignments {
         // A pipeline repeats its `--set` in every run. A line for each would be a change in every run.
         if changes_a_machine(&cluster, variable, is_new) {

@@ -2,11 +2,13 @@
 //! directory.
 
 use crate::cluster::act::Cluster;
+use crate::cluster::deployments::{self, Claims};
 use crate::cluster::desired::binary::{Binary, Recipients};
 use crate::cluster::desired::destinations::{self, Destinations};
 use crate::cluster::desired::record::Record;
 use crate::cluster::desired::{self, Credentials, DesiredMember, Layout, MemberLocation, Scope};
 use crate::cluster::observe::Site;
+use crate::cluster::peer_access;
 use crate::cluster::run::Consent;
 use crate::cluster::world::Intent;
 use crate::setup::backup_key::{self, ARCHIVE_KEY, RECIPIENT};
@@ -27,7 +29,11 @@ pub(super) const CONSENT: &[Flag] = &[
 ];
 
 /// The flags that [`connect`] reads.
-pub(super) const CONNECTION: &[Flag] = &[BINARY, LOGIN[0], LOGIN[1]];
+pub(super) const CONNECTION: &[Flag] = &[ALLOW_REVERT, BINARY, LOGIN[0], LOGIN[1]];
+
+#[rustfmt::skip]
+const ALLOW_REVERT: Flag = Flag::switch("allow-revert", "false", "Deploy a setting or a file although a later value \
+     has replaced it, as after `git revert`. Without this flag, the cluster directory counts as an outdated copy.");
 
 #[rustfmt::skip]
 pub(super) const BINARY: Flag = Flag::value("binary", "", "The kelson binary for a host that has none; by default the running one.");
@@ -87,8 +93,9 @@ pub(super) fn connect(
     task: impl Fn(&DesiredMember) -> (Intent, Scope),
 ) -> anyhow::Result<Cluster> {
     let record = Record::read(directory.root())?;
-    let mut cluster = connect_for_recovery(arguments, directory, locations, task)?;
+    let mut cluster = connect_as(arguments, directory, locations, task, false)?;
     prepare_new_members(&mut cluster, directory)?;
+    keep_recipients(&mut cluster, directory)?;
     encrypt_new_backups(&mut cluster, directory)?;
     if let Some(record) = record {
         let world = cluster.world();
@@ -98,6 +105,16 @@ pub(super) fn connect(
     Ok(cluster)
 }
 
+/// As [`connect_as`], for `recover` and `restore`.
+pub(super) fn connect_for_recovery(
+    arguments: &Arguments,
+    directory: &mut Directory,
+    locations: Vec<MemberLocation>,
+    task: impl Fn(&DesiredMember) -> (Intent, Scope),
+) -> anyhow::Result<Cluster> {
+    connect_as(arguments, directory, locations, task, true)
+}
+
 /// Reads and validates the files of the members at `locations`, logs in to their machines, and observes them.
 ///
 /// This also plans to update outdated scripts, `ETCD_INITIAL_CLUSTER` settings and expired certificates in
@@ -105,12 +122,18 @@ pub(super) fn connect(
 ///
 /// `task` says what the command asks for each current member, and what its machine gets. A removed member
 /// always has [`Intent::Leave`].
-pub(super) fn connect_for_recovery(
+fn connect_as(
     arguments: &Arguments,
     directory: &mut Directory,
     locations: Vec<MemberLocation>,
     task: impl Fn(&DesiredMember) -> (Intent, Scope),
+    is_recovery: bool,
 ) -> anyhow::Result<Cluster> {
+    let claims = Claims {
+        allows_revert: arguments.is_set(ALLOW_REVERT.name)?,
+        is_recovery,
+        is_marked: deployments::is_marked(directory.root()),
+    };
     scripts::warn_of_unchecked(directory);
     // The peers must be collected before `plan_initial_cluster_update` drops former members from the
     // settings. Otherwise a member that was removed by hand would look unknown to the directory.
@@ -149,7 +172,9 @@ pub(super) fn connect_for_recovery(
         credentials,
         binary,
         known_peers,
+        claims,
     )?;
+    peer_access::plan_list(&mut cluster, directory, false)?;
     cluster.repairs.extend(
         renewed_file.map(|file| format!("{file} has expired, and is renewed in the cluster directory.")),
     );
@@ -185,6 +210,31 @@ pub(super) fn prepare_new_members(cluster: &mut Cluster, directory: &mut Directo
         cluster.refresh();
     }
     Ok(())
+}
+
+/// Plans to give the directory the recipient that [`encrypt_new_backups`] has added in another checkout. A
+/// pipeline commits nothing, so each of its later runs would otherwise try to remove that recipient.
+fn keep_recipients(cluster: &mut Cluster, directory: &mut Directory) -> anyhow::Result<()> {
+    let mut has_changed = false;
+    for site in cluster
+        .sites
+        .iter()
+        .filter(|site| site.intent == Intent::Keep && site.is_own())
+    {
+        let settings = &site.wanted.flattened;
+        if let Some(recipient) = site.facts.setting(RECIPIENT)
+            && destinations::lacks_recipient(settings)
+            && Destinations::of(settings) != Destinations::default()
+        {
+            environment::set(directory, &site.wanted.name, RECIPIENT, recipient)?;
+            has_changed = true;
+        }
+    }
+    if has_changed {
+        cluster.reload(directory)
+    } else {
+        Ok(())
+    }
 }
 
 /// Plans a recipient for each encrypted member whose backups the run turns on, or sends to another place.

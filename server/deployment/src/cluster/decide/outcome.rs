@@ -194,6 +194,17 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
     if let Some(cause) = &situation.world.lockout {
         return cause.clone();
     }
+    let world = situation.world;
+    if situation.goal.recovery.is_none()
+        && world.lacks_bootstrap_record
+        && !world.hosts().any(|host| host.has_bootstrap_record)
+    {
+        return format!(
+            "the new cluster has not formed: {}. Check that the firewalls let each host reach the peer URLs of the others, and run the \
+             command again",
+            describe_non_serving(situation)
+        );
+    }
     let remedy = match situation.goal.recovery {
         Some(_) => "delete unfinished.json in the cluster directory, and run the command again".to_owned(),
         None => format!("run {}", situation.command("recover", "")),

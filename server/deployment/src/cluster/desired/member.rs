@@ -1,7 +1,6 @@
 //! [`DesiredMember`]: one member's files and settings, validated by the code with which that member will read
 //! them.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -9,6 +8,7 @@ use anyhow::{Context, anyhow, bail};
 
 use super::{MemberLocation, certificates};
 use crate::cluster::world::Role;
+use crate::setup::certificate::Certificate;
 use crate::setup::contradictions::{self, Contradiction};
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::env_file::{self, Variables};
@@ -60,8 +60,6 @@ pub(crate) struct DesiredMember {
     /// The variables and the settings of all of its sources.
     pub flattened: Variables,
     pub files: Files,
-    /// When each of `files` was last written in the cluster directory, in seconds since 1970.
-    pub modified_at: BTreeMap<String, i64>,
     /// The path in `files` of the member's data encryption keys.
     pub key_file: Option<String>,
     /// The absolute paths of its certificates, each with that of its key.
@@ -107,15 +105,6 @@ impl DesiredMember {
         let settings = validate(&sources).with_context(settings_file)?;
         let mut member =
             Self::of(location.address.as_deref(), &settings, &sources).with_context(settings_file)?;
-        member.modified_at = files
-            .keys()
-            .filter_map(|file| {
-                Some((
-                    file.clone(),
-                    directory.modified_at(&format!("{}/{file}", location.path))?,
-                ))
-            })
-            .collect();
         if let Some(file) = &member.key_file {
             data_keys::check(&files[file]).with_context(|| show(file))?;
         }
@@ -168,6 +157,16 @@ impl DesiredMember {
             Some(address) if listens_locally => Some(format!("it listens for peers only on {address}")),
             _ => None,
         }
+    }
+
+    /// Returns the absolute path of the certificate that it shows its peers.
+    pub(crate) fn peer_certificate_path(&self) -> Option<&str> {
+        self.flattened.get("ETCD_PEER_CERT_FILE").map(String::as_str)
+    }
+
+    /// Returns that certificate, if it is among its files.
+    pub(crate) fn peer_certificate(&self) -> Option<Certificate> {
+        Certificate::first_in(self.file_at(self.peer_certificate_path()?)?)
     }
 
     /// Returns the log among its files.
@@ -311,7 +310,6 @@ impl DesiredMember {
             variables: sources.variables.clone(),
             flattened,
             files: sources.files.clone(),
-            modified_at: BTreeMap::new(),
             key_file: key_path
                 .and_then(|path| delivered_path(&path))
                 .filter(|file| sources.files.contains_key(file)),

@@ -21,7 +21,7 @@ use crate::setup::environment::CLUSTER_STATE;
 use crate::setup::rotation::Stage;
 use crate::setup::settings::CONFIG_DIRECTORY;
 use crate::setup::trust_log::{self, Change, Log};
-use crate::setup::{data_keys, revocation};
+use crate::setup::{data_keys, peer_list, revocation};
 use kelson_member::config::flags;
 
 /// The variables that matter only for a member's first start on its data, so that changing them needs no
@@ -238,6 +238,7 @@ impl Differences<'_> {
         for (path, contents) in &self.member.files {
             let contents = match path.as_str() {
                 trust_log::FILE => continue,
+                peer_list::FILE if !peer_list::replaces(contents, &self.facts.peer_list) => continue,
                 clients::FILE => self.serial_numbers(contents),
                 // Without the machine's older keys, data that was set aside would become unreadable.
                 path if path == key_file => data_keys::merged(contents, &self.facts.keys),

@@ -7,16 +7,17 @@
 //!
 //! | file | answers |
 //! |---|---|
-//! | `site.rs` | What is known about one machine during the run? Only this file does I/O. |
+//! | `site.rs` | What is known about one machine during the run? |
+//! | `contact.rs` | What do the machine and its member report? Only this file does I/O. |
 //! | `ownership.rs` | Does the machine belong to this cluster and this member? |
 //! | `target.rs`, `recreation.rs` | Which settings and files should the machine have after this command? |
 //! | `differences.rs` | What must be deployed, and does the member need a restart? |
 //! | `undone.rs` | Would deploying from this copy of the cluster directory undo a newer change? |
-//! | `unconfirmed.rs` | Which edits by hand must a re-created member not get, because the cluster does not run with them? |
 //! | `start.rs`, `validity.rs` | Would the member fail to start, for example with an expired certificate? |
 //! | `revocations.rs` | Does the member still accept a revoked client? |
 //! | `health.rs`, `progress.rs` | Is the member healthy, still starting, or stuck? |
 
+mod contact;
 mod differences;
 mod health;
 mod ownership;
@@ -29,15 +30,18 @@ mod start;
 mod target;
 #[cfg(test)]
 mod tests;
-mod unconfirmed;
 mod undone;
 mod validity;
 
+use std::collections::BTreeSet;
+
+pub(super) use self::contact::Context;
+pub(super) use self::recreation::Held;
 use self::revocations::Revocations;
-pub(super) use self::site::{Context, Site, Unreachable};
+pub(super) use self::site::{ReadsFacts, Site, Unreachable};
 pub(super) use self::target::FORCE;
-use self::unconfirmed::Unconfirmed;
 use self::undone::Comparison;
+pub(super) use self::undone::reverting_flag;
 use super::desired::{Credentials, Scope};
 use super::remote::concurrently;
 use super::world::{Data, Intent, Machine, Reach};
@@ -47,25 +51,12 @@ pub(super) fn refresh(sites: &mut [Site], context: &Context<'_>) {
     concurrently(sites, |site| site.refresh(context));
 }
 
-/// Decides what each machine keeps if `replace`, `recover` or `restore` re-creates its member: the TLS files
-/// that another tool has renewed (see [`recreation::kept_files`]), and the settings and files whose version
-/// in the cluster directory may be outdated or untried (see [`Unconfirmed`]).
+/// Decides which TLS files each machine keeps if its member is re-created; see [`recreation::kept_files`].
 ///
 /// The decision is made once per run, because it depends on files that the run itself changes.
-pub(super) fn choose_what_is_kept(sites: &mut [Site]) {
-    for index in 0..sites.len() {
-        let peers: Vec<_> = (sites.iter().enumerate())
-            .filter(|(other, peer)| *other != index && peer.intent != Intent::Leave)
-            .map(|(_, peer)| (&peer.wanted, peer.was_installed.then_some(&peer.facts)))
-            .collect();
-        let site = &sites[index];
-        let unconfirmed = Unconfirmed::of(&site.wanted, &site.facts, site.intent, site.has_moved, &peers);
-        let site = &mut sites[index];
-        site.unconfirmed = unconfirmed;
-        site.kept_files = match site.has_moved {
-            true => Default::default(),
-            false => recreation::kept_files(&site.wanted, &site.facts),
-        };
+pub(super) fn choose_kept_files(sites: &mut [Site]) {
+    for site in sites.iter_mut().filter(|site| !site.has_moved) {
+        site.kept_files = recreation::kept_files(&site.wanted, &site.facts);
         site.update_target();
     }
 }
@@ -89,7 +80,11 @@ pub(super) fn premature_credentials(
 }
 
 /// Returns the machines as [`refresh`] has last seen them.
-pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
+pub(super) fn machines<R: ReadsFacts>(
+    sites: &[Site<R>],
+    directory: &str,
+    known_peers: &BTreeSet<String>,
+) -> Vec<Machine> {
     let reachable_sites = sites.iter().filter(|site| site.remote.is_ok());
     let own_clusters =
         ownership::own_clusters(reachable_sites.clone().map(|site| (&site.wanted, &site.facts)));
@@ -100,7 +95,7 @@ pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
             revocations.on_machines.merge(&site.facts.trust_log.revocations());
         }
     }
-    let machine = |site: &Site| Machine {
+    let machine = |site: &Site<R>| Machine {
         name: site.member.name.clone(),
         address: site.member.address.clone(),
         peer_urls: site.member.peer_urls.clone(),
@@ -109,11 +104,11 @@ pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
         has_moved: site.has_moved,
         reach: match (
             &site.remote,
-            ownership::foreign(&site.wanted, &site.facts, &own_clusters, context.directory),
+            ownership::foreign(&site.wanted, &site.facts, &own_clusters, directory),
         ) {
             (Err(cause), _) => Reach::Unreachable(cause.to_string()),
             (Ok(_), Some(cause)) => Reach::Foreign(cause),
-            (Ok(_), None) => Reach::Reachable(Box::new(site.host(context, &revocations))),
+            (Ok(_), None) => Reach::Reachable(Box::new(site.host(directory, known_peers, &revocations))),
         },
         direct_report: site.direct_report.clone(),
     };
@@ -129,10 +124,11 @@ pub(super) fn machines(sites: &[Site], context: &Context<'_>) -> Vec<Machine> {
 ///
 /// `machines` is the result of [`machines`] for `sites`, in the same order. `own_serial` is the serial number
 /// of the client certificate with which this command calls the members.
-pub(super) fn undone_change(
-    sites: &[Site],
+pub(super) fn undone_change<R: ReadsFacts>(
+    sites: &[Site<R>],
     machines: &[Machine],
     own_serial: Option<&str>,
+    allows_revert: bool,
 ) -> (Option<String>, Vec<String>) {
     let present_sites = sites
         .iter()
@@ -161,6 +157,7 @@ pub(super) fn undone_change(
             members: &members,
             serving_views: &serving_views,
             own_serial,
+            allows_revert,
         };
         let own_scope = if site.intent.is_managed() {
             site.final_scope()

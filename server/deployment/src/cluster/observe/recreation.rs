@@ -2,7 +2,7 @@
 //!
 //! A re-created member gets everything from the cluster directory, as a member on an empty machine does. The
 //! machine's own files may be old: it can have missed a revocation or a renewal while it was down. The
-//! exceptions are [`kept_files`] and [`Unconfirmed`].
+//! exceptions are [`kept_files`] and [`Held`].
 //!
 //! The machine keeps its own settings for as long as it has its old data, because only those settings say
 //! where that data is, and because `recover` may choose that member as its survivor.
@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::target::is_flag_of_unit;
-use super::unconfirmed::Unconfirmed;
 use super::validity::installed_certificate;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::remote::facts::{CERTIFICATE_BYTES_MAX, Facts};
@@ -33,27 +32,37 @@ pub(super) enum Recreation {
     Begun,
 }
 
+/// The values of the cluster directory that a machine does not get, as decided by the record of deployments.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Held {
+    pub variables: BTreeSet<String>,
+    /// Paths below `/etc/kelson`.
+    pub files: BTreeSet<String>,
+    /// Why the machine must not get the whole cluster directory, even without these.
+    pub refusal: Option<String>,
+}
+
 /// Returns the re-created member `wanted`, on a machine that keeps its own `kept_files`. The machine also
-/// keeps what is `unconfirmed`, unless its member could not start with that.
+/// keeps what is `held`, unless its member could not start with that.
 pub(super) fn member(
     wanted: &DesiredMember,
     facts: &Facts,
     kept_files: &BTreeSet<String>,
-    unconfirmed: &Unconfirmed,
+    held: &Held,
 ) -> anyhow::Result<DesiredMember> {
-    member_keeping(wanted, facts, kept_files, unconfirmed)
-        .or_else(|_| member_keeping(wanted, facts, kept_files, &Unconfirmed::default()))
+    member_keeping(wanted, facts, kept_files, held)
+        .or_else(|_| member_keeping(wanted, facts, kept_files, &Held::default()))
 }
 
 fn member_keeping(
     wanted: &DesiredMember,
     facts: &Facts,
     kept_files: &BTreeSet<String>,
-    unconfirmed: &Unconfirmed,
+    held: &Held,
 ) -> anyhow::Result<DesiredMember> {
     let mut files = wanted.files.clone();
-    files.retain(|path, _| !kept_files.contains(path) && !unconfirmed.files.contains(path));
-    for name in &unconfirmed.variables {
+    files.retain(|path, _| !kept_files.contains(path) && !held.files.contains(path));
+    for name in &held.variables {
         let installed = facts.settings.as_ref().and_then(|settings| settings.get(name));
         let value = installed.map_or("", String::as_str);
         let text = with_setting(&String::from_utf8_lossy(&files[MEMBER_SETTINGS]), name, value)?;

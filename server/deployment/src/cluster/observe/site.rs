@@ -11,41 +11,30 @@
 //!   removes m3 if the new member could not start.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::Context as _;
-
 use super::differences::{BinaryState, Differences};
-use super::health::{self, Health};
+use super::health::Health;
 use super::probation::Probation;
-use super::progress::{Failure, Progress};
-use super::recreation::{self, Recreation};
+use super::progress::Progress;
+use super::recreation::{self, Held, Recreation};
 use super::revocations::Revocations;
-use super::unconfirmed::Unconfirmed;
-use super::{ownership, start, target};
-use crate::cluster::desired::binary::{Binary, Recipients};
+use super::{ownership, start, target, validity};
 use crate::cluster::desired::destinations::Destinations;
-use crate::cluster::desired::{ClientUrls, DesiredMember, Scope};
-use crate::cluster::remote::api::Api;
-use crate::cluster::remote::facts::{Facts, own_boot_id};
+use crate::cluster::desired::{DesiredMember, Scope};
+use crate::cluster::remote::facts::Facts;
 use crate::cluster::remote::machine::{Delivery, Remote};
 use crate::cluster::world::{Backups, Condition, Data, Fallback, HostState, Intent, View};
+use crate::setup::certificate::Certificate;
 use crate::setup::contradictions::Repair;
 use crate::setup::environment::{self, PEER_URLS};
-use kelson_member::config::urls::Url;
+use crate::setup::peer_list;
 use kelson_member::frontend::status_page::report::Report;
 
-/// What all sites of a run share.
-pub(crate) struct Context<'a> {
-    pub api: &'a Api,
-    pub binary: &'a Binary,
-    /// The peer URLs that the cluster directory has, or has had.
-    pub known_peers: &'a BTreeSet<String>,
-    /// The path of the cluster directory, quoted for a shell.
-    pub directory: &'a str,
-    /// The time since the run began.
-    pub now: Duration,
+/// A machine, or a model of one.
+pub(crate) trait ReadsFacts {
+    /// See [`Remote::facts`].
+    fn read_facts(&mut self, member: &DesiredMember, wanted: &DesiredMember) -> anyhow::Result<Facts>;
 }
 
 /// Why a machine takes no further part in the run. The run does not reconnect, because the machine's lock
@@ -61,7 +50,7 @@ impl From<anyhow::Error> for Unreachable {
 }
 
 /// One member's machine.
-pub(crate) struct Site {
+pub(crate) struct Site<R = Remote> {
     /// The member as the cluster directory has it.
     pub wanted: DesiredMember,
     /// The member as the machine should run it, with only the part of `wanted` that `scope` covers.
@@ -74,7 +63,7 @@ pub(crate) struct Site {
     pub has_moved: bool,
     /// Whether the machine had this member's settings at the first observation.
     pub was_installed: bool,
-    pub remote: Result<Remote, Unreachable>,
+    pub remote: Result<R, Unreachable>,
     /// From the last observation.
     pub facts: Facts,
     /// The report of the member, if it serves although `remote` has failed.
@@ -86,36 +75,35 @@ pub(crate) struct Site {
     pub named_variables: Vec<&'static str>,
     /// The TLS files that the machine keeps if its member is re-created.
     pub(super) kept_files: BTreeSet<String>,
-    /// The settings and the other files that the machine keeps if its member is re-created.
-    pub(super) unconfirmed: Unconfirmed,
+    held: Held,
     recreation: Recreation,
     /// The member that the machine should run once it is re-created, while that has not begun.
     successor: Option<anyhow::Result<DesiredMember>>,
     /// The facts about the directories, files and ports of `successor`, if those differ from the ones of
     /// `member`.
     successor_facts: Option<Facts>,
-    is_observed: bool,
+    pub(super) is_observed: bool,
     /// Why the machine's settings and the cluster directory's give no valid member.
     invalid_settings: Option<String>,
-    health: Health,
-    binary: BinaryState,
-    progress: Progress,
+    pub(super) health: Health,
+    pub(super) binary: BinaryState,
+    pub(super) progress: Progress,
     probation: Probation,
-    failure: Option<String>,
+    pub(super) failure: Option<String>,
     failure_with_change: Option<String>,
     /// Whether the member's last answer came through ssh, and not directly.
-    uses_tunnel: bool,
+    pub(super) uses_tunnel: bool,
     /// The SHA-256 digests of binaries on the machine, by each file's device, inode, size and modification
     /// time.
-    digests: BTreeMap<String, String>,
+    pub(super) digests: BTreeMap<String, String>,
 }
 
-impl Site {
+impl<R: ReadsFacts> Site<R> {
     pub(crate) fn new(
         wanted: DesiredMember,
         intent: Intent,
         scope: Scope,
-        remote: anyhow::Result<Remote>,
+        remote: anyhow::Result<R>,
     ) -> Self {
         Self {
             member: wanted.clone(),
@@ -130,7 +118,7 @@ impl Site {
             probes_without_ssh: true,
             named_variables: Vec::new(),
             kept_files: BTreeSet::new(),
-            unconfirmed: Unconfirmed::default(),
+            held: Held::default(),
             recreation: Recreation::No,
             successor: None,
             successor_facts: None,
@@ -153,11 +141,56 @@ impl Site {
         self.update_target();
     }
 
+    /// Replaces the values of the cluster directory that the machine does not get.
+    pub(crate) fn hold(&mut self, held: Held) {
+        if std::mem::replace(&mut self.held, held) != self.held {
+            self.update_target();
+        }
+    }
+
+    /// Whether the machine has responded, and has files of this cluster.
+    pub(crate) fn is_own(&self) -> bool {
+        self.remote.is_ok() && ownership::has_own_settings(&self.wanted, &self.facts)
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.health.condition == Condition::Serving
+    }
+
+    /// Whether the member has shown that it works with the machine's present files.
+    pub(crate) fn runs_installed_files(&self) -> bool {
+        let is_proven = self.is_serving() && *self.probation.state() == Backups::Unquestioned;
+        self.remote.is_ok() && is_proven && self.differences().runs_what_is_installed()
+    }
+
+    pub(crate) fn reads_peer_list(&self) -> bool {
+        peer_list::is_in_use(&self.facts.flattened, &self.facts.peer_list)
+    }
+
+    pub(crate) fn installed_peer_certificate(&self) -> Option<Certificate> {
+        validity::installed_certificate(&self.facts, self.member.peer_certificate_path()?)
+    }
+
+    pub(crate) fn may_be_recreated(&self) -> bool {
+        self.recreation != Recreation::No
+    }
+
+    /// Observes a model, whose member serves whenever it runs.
+    #[cfg(test)]
+    pub(crate) fn refresh_model(&mut self) {
+        let is_running = self.read_facts("DIR").is_ok() && self.facts.is_running;
+        self.health.condition = if is_running {
+            Condition::Serving
+        } else {
+            Condition::Stopped
+        };
+    }
+
     /// Whether the run is expected to re-create the member, on a machine that has its settings.
     pub(crate) fn is_recreated(&self) -> bool {
         match self.recreation {
             Recreation::No => false,
-            Recreation::Possible => self.health.condition != Condition::Serving,
+            Recreation::Possible => !self.is_serving(),
             Recreation::Certain | Recreation::Begun => true,
         }
     }
@@ -187,58 +220,6 @@ impl Site {
         }
     }
 
-    /// Calls `operation` with the machine. The error names the member.
-    pub(crate) fn on_machine<T>(
-        &mut self,
-        operation: impl FnOnce(&mut Remote, &DesiredMember) -> anyhow::Result<T>,
-    ) -> anyhow::Result<T> {
-        let result = match &mut self.remote {
-            Ok(remote) => operation(remote, &self.member),
-            Err(unreachable) => Err(unreachable.clone().into()),
-        };
-        result.with_context(|| self.member.name.clone())
-    }
-
-    /// Returns the URLs at which the member has last answered.
-    pub(crate) fn urls(&self) -> &ClientUrls {
-        match self.tunnels() {
-            Some(tunnels) if self.uses_tunnel || self.direct_route().is_none() => tunnels,
-            _ => &self.member.urls,
-        }
-    }
-
-    /// Returns the URL of the member's report, unless that would lead the workstation to its own loopback
-    /// interface, on which another member may listen.
-    fn direct_route(&self) -> Option<&Url> {
-        let DesiredMember { urls, address, .. } = &self.member;
-        let is_workstation = || {
-            address == "localhost"
-                || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-                || own_boot_id().as_ref() == Some(&self.facts.boot_id)
-        };
-        (!environment::is_loopback(&urls.http) || is_workstation()).then_some(&urls.http)
-    }
-
-    /// Returns the URLs of the member's report: the direct one, and then the one through ssh.
-    pub(crate) fn routes(&self) -> Vec<&Url> {
-        let tunnel = self.tunnels().map(|tunnels| &tunnels.http);
-        self.direct_route().into_iter().chain(tunnel).collect()
-    }
-
-    /// Returns each URL that leads to the member, with the hosts for which its certificate may be valid.
-    pub(crate) fn server_hosts(&self) -> impl Iterator<Item = (Url, Vec<String>)> {
-        let routes = [&self.wanted.urls, &self.member.urls]
-            .into_iter()
-            .chain(self.tunnels());
-        routes.flat_map(|urls| [&urls.http, &urls.grpc]).map(|url| {
-            let mut hosts = self.member.server_hosts.clone();
-            if !hosts.iter().any(|host| host == url.host()) {
-                hosts.push(url.host().to_owned());
-            }
-            (url.clone(), hosts)
-        })
-    }
-
     /// Whether the member is running, but TLS has failed or the member has denied the request for its report.
     pub(crate) fn is_rejecting(&self) -> bool {
         self.health.is_rejecting
@@ -247,11 +228,6 @@ impl Site {
     /// Returns the release that the member has reported, even if the rest of its report was unusable.
     pub(crate) fn running_version(&self) -> Option<String> {
         self.health.version.clone()
-    }
-
-    /// Returns the URLs that lead to the member through ssh.
-    pub(crate) fn tunnels(&self) -> Option<&ClientUrls> {
-        self.remote.as_ref().ok()?.tunnels()
     }
 
     /// Returns the member's report of the last observation.
@@ -314,57 +290,7 @@ impl Site {
         self.probation.end();
     }
 
-    /// Asks the machine and its member. If ssh fails, the member is still asked, because it may serve.
-    pub(super) fn refresh(&mut self, context: &Context<'_>) {
-        if let Err(cause) = self.ask_machine(context) {
-            self.remote = Err(cause.into());
-            self.health = match self.direct_route().filter(|_| self.probes_without_ssh) {
-                Some(url) => Health::of(&self.member, context.api.ask(&[url]).0),
-                None => Health::default(),
-            };
-            self.probes_without_ssh = self.health.view.is_some() || self.health.is_rejecting;
-            self.direct_report = if self.health.condition == Condition::Serving {
-                self.health.view.clone()
-            } else {
-                None
-            };
-        }
-    }
-
-    fn ask_machine(&mut self, context: &Context<'_>) -> anyhow::Result<()> {
-        let is_first_observation = !self.is_observed;
-        self.read_facts(context.directory)?;
-        self.health = match self.facts.is_running {
-            true => {
-                let (answer, route) = context.api.ask(&self.routes());
-                if route.is_some() {
-                    self.uses_tunnel = route != self.direct_route();
-                }
-                Health::of(&self.member, answer)
-            }
-            false => Health::default(),
-        };
-        self.progress.observe(context.now, &self.facts, &self.health);
-        self.observe_backups(context.now, is_first_observation);
-        if let (None, Some(failure)) = (&self.failure, self.progress.failure()) {
-            let symptom = match failure {
-                Failure::Exit => "has exited".to_owned(),
-                Failure::Stuck => format!("has not become healthy ({})", self.health.cause()),
-            };
-            let remote = self.remote.as_mut().map_err(|cause| cause.clone())?;
-            self.failure = Some(match remote.last_log_line(&self.member) {
-                Some(line) => format!(
-                    "{symptom}, and its last log line is {}",
-                    health::quote_log_line(&line)
-                ),
-                None => symptom,
-            });
-        }
-        self.binary = self.binary_state(context.binary)?;
-        Ok(())
-    }
-
-    fn observe_backups(&mut self, now: Duration, is_first_observation: bool) {
+    pub(super) fn observe_backups(&mut self, now: Duration, is_first_observation: bool) {
         let (installed, report) = (
             Destinations::of(&self.facts.flattened),
             self.health.report.as_deref(),
@@ -382,7 +308,7 @@ impl Site {
 
     /// Reads the machine's facts, and derives the member that the machine should run. The directories, files
     /// and ports to examine depend on that member, so the facts are read a second time if those have changed.
-    fn read_facts(&mut self, directory: &str) -> anyhow::Result<()> {
+    pub(super) fn read_facts(&mut self, directory: &str) -> anyhow::Result<()> {
         let places = |member: &DesiredMember| {
             let listeners = [&member.peer_listeners[..], &member.client_listeners].concat();
             (
@@ -397,7 +323,7 @@ impl Site {
         for _ in 0..2 {
             let examined_places = places(&self.member);
             let remote = self.remote.as_mut().map_err(|cause| cause.clone())?;
-            self.facts = remote.facts(&self.member, &self.wanted)?;
+            self.facts = remote.read_facts(&self.member, &self.wanted)?;
             if !self.is_observed {
                 self.choose_scope();
             }
@@ -408,7 +334,7 @@ impl Site {
         }
         self.successor_facts = match (&self.successor, &mut self.remote) {
             (Some(Ok(successor)), Ok(remote)) if places(successor) != places(&self.member) => {
-                Some(remote.facts(successor, &self.wanted)?)
+                Some(remote.read_facts(successor, &self.wanted)?)
             }
             _ => None,
         };
@@ -497,13 +423,18 @@ impl Site {
     }
 
     pub(super) fn update_target(&mut self) {
-        let recreated_member =
-            || recreation::member(&self.wanted, &self.facts, &self.kept_files, &self.unconfirmed);
+        let recreated_member = || recreation::member(&self.wanted, &self.facts, &self.kept_files, &self.held);
         self.successor =
             matches!(self.recreation, Recreation::Possible | Recreation::Certain).then(recreated_member);
         let target = match self.was_installed {
             true if self.recreation == Recreation::Begun => recreated_member(),
-            true => target::of(&self.wanted, &self.facts, self.scope, &self.named_variables),
+            true => target::of(
+                &self.wanted,
+                &self.facts,
+                self.scope,
+                &self.named_variables,
+                &self.held.files,
+            ),
             false => Ok(self.wanted.clone()),
         };
         self.invalid_settings = target.as_ref().err().map(|error| format!("{error:#}"));
@@ -513,38 +444,6 @@ impl Site {
             key_file: None,
             ..self.wanted.clone()
         });
-    }
-
-    /// Finds out whether the machine has `binary`. Digests are cached. Otherwise each observation would hash
-    /// the file again.
-    fn binary_state(&mut self, binary: &Binary) -> anyhow::Result<BinaryState> {
-        let Facts {
-            binary: path,
-            binary_stamp,
-            upload_stamp,
-            ..
-        } = &self.facts;
-        let keeps_own_binary = binary_stamp.is_some() && binary.recipients == Recipients::WithoutBinary;
-        if !self.intent.is_managed() || keeps_own_binary {
-            return Ok(BinaryState::Installed);
-        }
-        let mut is_wanted = |stamp: &Option<String>, path: &str| {
-            let (Some(stamp), Ok(remote)) = (stamp, &mut self.remote) else {
-                return Ok(false);
-            };
-            if !self.digests.contains_key(stamp) {
-                self.digests
-                    .insert(stamp.clone(), remote.digest(&self.member, path)?);
-            }
-            binary.digest().map(|digest| self.digests[stamp] == digest)
-        };
-        Ok(if is_wanted(binary_stamp, path)? {
-            BinaryState::Installed
-        } else if is_wanted(upload_stamp, &format!("{path}.new"))? {
-            BinaryState::Uploaded
-        } else {
-            BinaryState::Absent
-        })
     }
 
     /// Whether the running member is known to close the connections of a revoked client.
@@ -612,16 +511,14 @@ impl Site {
                 .obstacle(directory)
                 .filter(|_| self.may_start_with_own_settings())
         };
-        let outdated_place = || {
-            if !self.is_recreated() {
-                return None;
-            }
-            self.unconfirmed
-                .outdated_place(&self.wanted, &self.facts, self.intent, directory)
-        };
         invalid_delivery
             .or_else(|| self.contradiction(directory))
-            .or_else(outdated_place)
+            .or_else(|| {
+                self.held
+                    .refusal
+                    .clone()
+                    .filter(|_| self.final_scope() == Scope::Everything)
+            })
             .or_else(|| of_successor?.unwrap_or_else(Some))
             .or_else(own)
     }
@@ -659,12 +556,17 @@ impl Site {
     }
 
     /// Returns the machine's state. `revocations` are those that the cluster directory or any machine
-    /// records.
-    pub(super) fn host(&self, context: &Context<'_>, revocations: &Revocations) -> HostState {
+    /// records, and `known_peers` are the peer URLs that the cluster directory has or has had.
+    pub(super) fn host(
+        &self,
+        directory: &str,
+        known_peers: &BTreeSet<String>,
+        revocations: &Revocations,
+    ) -> HostState {
         let facts = &self.facts;
         let (differences, backups) = (self.differences(), self.probation.state());
         let own_start_obstacle = || {
-            self.own_start_obstacle(context.directory)
+            self.own_start_obstacle(directory)
                 .filter(|_| self.may_start_with_own_settings())
         };
         HostState {
@@ -678,10 +580,10 @@ impl Site {
             was_installed: self.was_installed,
             is_enabled: facts.is_enabled,
             has_bootstrap_record: ownership::has_bootstrap_record(&self.wanted, facts),
-            unknown_peers: ownership::unknown_peers(&self.wanted, facts, context.known_peers),
-            obstacle: self.obstacle(context.directory),
+            unknown_peers: ownership::unknown_peers(&self.wanted, facts, known_peers),
+            obstacle: self.obstacle(directory),
             start_obstacle: self
-                .successor_start_obstacle(context.directory)
+                .successor_start_obstacle(directory)
                 .or_else(own_start_obstacle),
             needs_upload: self.binary == BinaryState::Absent,
             outdated: differences.outdated(),

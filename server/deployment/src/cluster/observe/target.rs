@@ -5,6 +5,7 @@
 //! `kelson cluster add` updates `ETCD_INITIAL_CLUSTER` on the existing members, but does not deploy a quota
 //! that someone has edited in the directory. An unrelated mistake therefore cannot break a repair.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context;
@@ -15,22 +16,23 @@ use crate::setup::clients::{self, Issued};
 use crate::setup::directory::MEMBER_SETTINGS;
 use crate::setup::env_file::{changed_names, parse_leniently};
 use crate::setup::environment::{CLUSTER_STATE, with_setting};
-use crate::setup::revocation;
 use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::settings::{Files, delivered_path};
 use crate::setup::trust_log::{self, Change};
+use crate::setup::{peer_list, revocation};
 use kelson_member::base::key_text::bounded;
 
 /// The variable with which `recover` starts its survivor once.
 pub(crate) const FORCE: &str = "ETCD_FORCE_NEW_CLUSTER";
 
 /// Returns the member for a machine that has the settings of `wanted` from an earlier run. Its files are
-/// those that the machine should get or has already. `named_variables` are delivered beyond `scope`.
+/// those that the machine should get or has already. `named_variables` are delivered beyond `scope`, and `held_files` are not restored.
 pub(super) fn of(
     wanted: &DesiredMember,
     facts: &Facts,
     scope: Scope,
     named_variables: &[&str],
+    held_files: &BTreeSet<String>,
 ) -> anyhow::Result<DesiredMember> {
     if scope == Scope::Everything {
         return wanted.with_files(&wanted.files, &facts.unit);
@@ -40,6 +42,7 @@ pub(super) fn of(
     files.retain(|path, _| {
         scope.has_file(wanted, path)
             || path == CLUSTER_ID_FILE
+            || (path == peer_list::FILE && peer_list::is_in_use(&facts.flattened, &facts.peer_list))
             || (has_revocations && path == revocation::FILE)
     });
     files.insert(
@@ -78,7 +81,9 @@ pub(super) fn of(
                 .iter()
                 .any(|contradiction| contradiction.file == file)
         })
-        .filter(|path| !facts.digests.contains_key(path) && !files.contains_key(path))
+        .filter(|path| {
+            !facts.digests.contains_key(path) && !files.contains_key(path) && !held_files.contains(path)
+        })
         .filter_map(|path| Some((path.clone(), wanted.files.get(&path)?.clone())))
         .collect();
     if lost_files.is_empty() {

@@ -26,6 +26,8 @@ pub(super) struct Comparison<'a> {
     pub serving_views: &'a [&'a View],
     /// The hexadecimal serial number of the certificate with which the commands call the members.
     pub own_serial: Option<&'a str>,
+    /// `--allow-revert`, which covers settings and plain files.
+    pub allows_revert: bool,
 }
 
 impl Comparison<'_> {
@@ -52,17 +54,12 @@ impl Comparison<'_> {
     }
 
     /// Returns a `--set` flag with the cluster directory's value for each logged setting that a delivery of
-    /// `scope` would undo. A value that may be a secret is replaced by the word `VALUE`.
+    /// `scope` would undo.
     pub(super) fn reverting_flags(&self, scope: Scope) -> Vec<String> {
         let missed = self.wanted.log().missed(&self.facts.trust_log);
         let flag = |change| match change {
             Change::Set { variable } if self.would_undo(change, scope) => {
-                let value = match self.wanted.variables.get(variable) {
-                    None => "",
-                    Some(value) if may_show(variable, value) => value,
-                    Some(_) => "VALUE",
-                };
-                Some(format!("--set {}", shell_word(&format!("{variable}={value}"))))
+                Some(reverting_flag(self.wanted, variable))
             }
             _ => None,
         };
@@ -79,6 +76,7 @@ impl Comparison<'_> {
             _ if !scope.has_change(wanted, change) => false,
             Change::Revoked { .. } | Change::Unknown(_) => true,
             Change::Revocation { .. } | Change::Derived => false,
+            Change::Set { .. } | Change::Replaced { .. } if self.allows_revert => false,
             Change::Set { variable } => {
                 self.facts
                     .settings
@@ -128,6 +126,16 @@ impl Comparison<'_> {
         let undelivered = self.wanted.log().without(&self.facts.trust_log);
         undelivered.changes().any(|change| change == Change::Derived)
     }
+}
+
+/// Returns the `--set` flag with the value of `variable` in `wanted`, or with `VALUE` if that may be a secret.
+pub(crate) fn reverting_flag(wanted: &DesiredMember, variable: &str) -> String {
+    let value = wanted.variables.get(variable);
+    let value = value.map_or(
+        "",
+        |value| if may_show(variable, value) { value } else { "VALUE" },
+    );
+    format!("--set {}", shell_word(&format!("{variable}={value}")))
 }
 
 fn describe(change: Change<'_>) -> String {

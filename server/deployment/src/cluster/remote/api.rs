@@ -184,19 +184,27 @@ impl Api {
         })
     }
 
-    /// Logs in at `url` if there is a user, and makes `call`.
     fn change<T>(
         &self,
         url: &Url,
         call: impl AsyncFnOnce(&Client) -> Result<Response<T>, Status>,
     ) -> anyhow::Result<()> {
+        self.session(url, async |client| client.call(call(client)).await.map(drop))
+    }
+
+    /// Logs in at `url` if there is a user, and makes `calls`.
+    pub(crate) fn session<T>(
+        &self,
+        url: &Url,
+        calls: impl AsyncFnOnce(&Client) -> Result<T, Status>,
+    ) -> anyhow::Result<T> {
         let runtime = Runtime::new().map_err(anyhow::Error::msg)?;
         let mut client = self.grpc.client(runtime.handle(), url);
         let response = runtime.block_on(async {
             client.log_in().await?;
-            client.call(call(&client)).await
+            calls(&client).await
         });
-        response.map(drop).map_err(|status| anyhow!(cause(&status)))
+        response.map_err(|status| anyhow!(cause(&status)))
     }
 }
 

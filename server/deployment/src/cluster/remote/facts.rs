@@ -71,6 +71,10 @@ pub(crate) struct Facts {
     pub trust_log: Log,
     /// The machine's record of the clients' serial numbers; empty if it has none.
     pub issued: Vec<u8>,
+    /// The machine's revocation list for peers; empty if it has none.
+    pub peer_list: Vec<u8>,
+    /// The machine's record of deployments; empty if it has none.
+    pub deployments: String,
     /// Those of the member's needed files that exist, by their absolute paths, each with its certificates as
     /// PEM.
     pub needed_files: BTreeMap<String, Vec<u8>>,
@@ -80,8 +84,6 @@ pub(crate) struct Facts {
     pub listeners: Vec<Listener>,
     /// The SHA-256 of those of the member's files that it has, by their paths.
     pub digests: BTreeMap<String, String>,
-    /// When each of those files was last written, in seconds since 1970.
-    pub modified_at: BTreeMap<String, i64>,
     /// The data in the directories that the cluster's directory names.
     pub data: Data,
     /// Whether the data records that its member has learned of its removal.
@@ -235,6 +237,8 @@ impl Facts {
             flattened: Variables::new(),
             trust_log: Log::parse(&bytes("trust_log").unwrap_or_default()),
             issued: bytes("issued").unwrap_or_default(),
+            peer_list: bytes("peer_list").unwrap_or_default(),
+            deployments: decoded_text("deployments").unwrap_or_default(),
             needed_files: values("needed_file").filter_map(needed_file).collect(),
             lists_issued_at: values("list_head")
                 .filter_map(needed_file)
@@ -245,10 +249,6 @@ impl Facts {
             digests: values("digest")
                 .filter_map(|line| line.split_once("  "))
                 .map(|(digest, path)| (path.to_owned(), digest.to_owned()))
-                .collect(),
-            modified_at: values("modified_at")
-                .filter_map(|line| line.split_once(' '))
-                .filter_map(|(seconds, path)| Some((path.to_owned(), seconds.parse().ok()?)))
                 .collect(),
             data: match decoded_text("identity").as_deref().and_then(identity) {
                 // An interrupted restore may have replaced only some files, so the identity proves nothing.

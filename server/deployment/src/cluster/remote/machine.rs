@@ -19,6 +19,7 @@ use crate::cluster::desired::destinations::Destinations;
 use crate::cluster::desired::{ClientUrls, DesiredMember};
 use crate::cluster::world::{Data, LogPosition};
 use crate::drop_ins;
+use crate::setup::digest::sha256_hex;
 use crate::setup::revocation;
 use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::settings::{DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
@@ -107,7 +108,7 @@ impl Remote {
         Ok(())
     }
 
-    pub(super) fn is_locked(&self) -> bool {
+    pub(crate) fn is_locked(&self) -> bool {
         self.lock.is_some()
     }
 
@@ -365,6 +366,16 @@ impl Remote {
             .map(drop)
     }
 
+    /// Replaces the machine's record of deployments with `text`.
+    pub(crate) fn write_deployments(&mut self, member: &DesiredMember, text: &str) -> anyhow::Result<()> {
+        let mut session = self.start_step(
+            member,
+            &call("write_deployments", [&*sha256_hex(text.as_bytes())]),
+        )?;
+        session.send(&mut text.as_bytes())?;
+        session.finish(READ_TIMEOUT).map(drop)
+    }
+
     /// Returns the term and the index of a stopped member's last log entry.
     pub(crate) fn log_end(&mut self, member: &DesiredMember) -> anyhow::Result<LogPosition> {
         let summary = self
@@ -464,8 +475,19 @@ impl Remote {
                 library()
             ),
             epilogue,
+            &operations(calls),
         )
     }
+}
+
+/// Returns the names of the functions of `machine.sh` that `calls` use, without their arguments.
+fn operations(calls: &str) -> Vec<&str> {
+    let first_words = calls.lines().filter_map(|line| line.split(' ').next());
+    let mut names: Vec<_> = first_words
+        .filter(|word| env_file::is_name(word) && LIBRARY.contains(&format!("\n{word}() ")))
+        .collect();
+    names.dedup();
+    names
 }
 
 /// Returns `machine.sh`, preceded by the constants that it shares with the Rust code.

@@ -13,6 +13,8 @@ FORMER=$CONFIG/.former
 # Names the process that has started before a change which its environment does not show.
 STALE=$CONFIG/.stale
 INCOMING=$CONFIG/.incoming
+# The name is hidden, so that neither a rollback nor `pull` copies the file.
+DEPLOYMENTS=$CONFIG/.deployments
 # shellcheck disable=SC2153  # UNITS comes from drop_ins.rs
 DROP_IN=$UNITS/kelson.service.d/removed.conf
 # The Debian package installs the same file.
@@ -99,12 +101,13 @@ print_facts() { # KEY_FILE 'ADDRESS...' FILE...
   encoded keys "$CONFIG/$1"
   encoded trust_log $CONFIG/trust.log
   encoded issued $CONFIG/issued.json
+  encoded peer_list $CONFIG/peer-ca.crl
+  encoded_if_readable deployments $DEPLOYMENTS
   for ADDRESS in $2; do
     if command -v ip > /dev/null && ! ip route get "$ADDRESS" 2> /dev/null | grep -q '^local'; then echo "missing_address $ADDRESS"; fi
   done
   shift 2
   (cd $CONFIG && sha256sum -- "$@") 2> /dev/null | sed 's/^/digest /'
-  (cd $CONFIG && stat -L -c '%Y %n' -- "$@") 2> /dev/null | sed 's/^/modified_at /'
 }
 
 print_service() {
@@ -313,6 +316,14 @@ receive_agent() { # BYTES SHA256, and the binary as standard input
 
 # --- Installing
 
+# The `install` of uutils applies the umask to the parents that it creates, which would lock the service out.
+make_directory() { # PATH OPTION...
+  (umask 022 && mkdir -p "$(dirname "$1")")
+  NEW_DIRECTORY=$1
+  shift
+  install -d "$@" "$NEW_DIRECTORY"
+}
+
 check_binary() { # FILE SHA256
   [ "$(sha256sum < "$1")" = "$2  -" ] || fail "the upload of the binary is incomplete"
   VERSION=$("$1" --version 2>&1 < /dev/null) || true
@@ -323,7 +334,7 @@ check_binary() { # FILE SHA256
 }
 
 upload() { # SHA256, and the binary as standard input
-  mkdir -p "$(dirname "$BINARY")"
+  (umask 022 && mkdir -p "$(dirname "$BINARY")")
   trap 'rm -f "$BINARY.part"' EXIT
   cat > "$BINARY.part"
   chmod 0755 "$BINARY.part"
@@ -390,7 +401,7 @@ write_unit() { # PATH TEXT
 # The file is synced, because a power loss could otherwise leave an empty drop-in, which blocks nothing.
 write_file() { # PATH TEXT
   PLACE=$(dirname "$1")
-  install -d -m 0755 "$PLACE"
+  make_directory "$PLACE" -m 0755
   printf '%s\n' "$2" > "$1.part"
   chmod 0644 "$1.part"
   sync "$1.part"
@@ -409,7 +420,7 @@ receive() { # FILE BASE64
 
 put_in_place() { # FILE...
   for FILE; do
-    install -d -m 0750 -g "$GROUP" "$(dirname "$CONFIG/$FILE")"
+    make_directory "$(dirname "$CONFIG/$FILE")" -m 0750 -g "$GROUP"
     mv -f "$INCOMING/$FILE" "$CONFIG/$FILE"
   done
   rm -rf $INCOMING
@@ -420,6 +431,14 @@ write_log() { # BASE64
   [ -e $CONFIG/kelson.env ] || return 0
   receive trust.log "$1"
   put_in_place trust.log
+}
+
+write_deployments() { # SHA256, and the record as standard input
+  cat > $DEPLOYMENTS.part
+  [ "$(sha256sum < $DEPLOYMENTS.part)" = "$1  -" ] || fail "the record of deployments is incomplete"
+  sync $DEPLOYMENTS.part
+  mv -f $DEPLOYMENTS.part $DEPLOYMENTS
+  sync $CONFIG
 }
 
 # Gives the machine the cluster's id, unless another run has been first.
@@ -435,10 +454,10 @@ mark_stale() { echo "$PROCESS" > $STALE; }
 
 drop_former() { rm -rf $FORMER "$BINARY.former"; }
 
-# The keys stay, because the member may have used the newest. So do the serial numbers. The log must not show the change any more.
+# The keys stay, because the member may have used the newest. So do the serial numbers and the revoked peers. The log must not show the change any more.
 roll_back() { # KEY_FILE
   manage stop kelson
-  rm -f "$FORMER/$1" $FORMER/issued.json
+  rm -f "$FORMER/$1" $FORMER/issued.json $FORMER/peer-ca.crl
   [ -e $FORMER/trust.log ] || rm -f $CONFIG/trust.log
   cp -a $FORMER/. $CONFIG
   install -d -m 0750 -g "$GROUP" $CONFIG
@@ -455,7 +474,7 @@ roll_back() { # KEY_FILE
 prepare_directories() {
   OUTSIDE=
   for DIRECTORY in $DATA_DIR $WAL_DIR; do
-    [ -d "$DIRECTORY" ] || install -d -m 0700 -o "$OWNER" -g "$GROUP" "$DIRECTORY"
+    [ -d "$DIRECTORY" ] || make_directory "$DIRECTORY" -m 0700 -o "$OWNER" -g "$GROUP"
     [ "$(stat -L -c %U "$DIRECTORY")" = "$OWNER" ] || has_data || chown "$OWNER:$GROUP" "$DIRECTORY"
     case $DIRECTORY/ in /var/lib/kelson/*) ;; *) OUTSIDE="$OUTSIDE -$DIRECTORY" ;; esac
   done

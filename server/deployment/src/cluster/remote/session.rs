@@ -1,8 +1,8 @@
 //! [`Session`]: one ssh process that runs one script as root.
 //!
-//! The remote command line is a constant. The script is the first line of the standard input, so no name,
-//! setting or secret is ever in a process list or in sudo's log, and a script that arrives incompletely does
-//! not run. A script counts as done only if it has printed both markers, whatever the exit code of ssh is.
+//! The script is the first line of the standard input, so no name, setting or secret is ever in a process
+//! list, and a script that arrives incompletely does not run. A script counts as done only if it has printed
+//! both markers, whatever the exit code of ssh is.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -11,9 +11,31 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-/// The command for the machine's login shell. `read` takes no more than its line, so the script can read the
-/// rest.
-pub(super) const REMOTE_COMMAND: &str = r#"sh -c 'IFS= read -r SCRIPT && eval "$(printf %b "$SCRIPT")"'"#;
+/// Runs the script. `read` takes no more than its line, so the script can read the rest.
+const RUN_SCRIPT: &str = r#"IFS= read -r SCRIPT && eval "$(printf %b "$SCRIPT")""#;
+
+/// Runs the shell command `$0` through sudo, with two named pipes in place of its input and its output.
+///
+/// sudo can log its own streams, and those would have the keys. This shell keeps the output pipe open, so that
+/// the reader ends even if sudo runs nothing. `/dev/shm` has room when the disks are full.
+const RELAY: &str = concat!(
+    r#"D=$(mktemp -d -p /dev/shm 2> /dev/null || mktemp -d) && mkfifo "$D/in" "$D/out" || exit; "#,
+    r#"exec 3<&0; cat <&3 2> /dev/null > "$D/in" & IN=$! ; cat "$D/out" & OUT=$! ; exec 4> "$D/out"; "#,
+    r#"sudo -n sh -c "$0" "$D" "$@" < /dev/null >&2 3<&- 4>&-; "#,
+    r#"exec 4>&-; kill $IN 2> /dev/null; rm -r "$D"; wait $OUT"#,
+);
+
+/// Returns the command for the login shell of `user`. `operations` are plain words that tell the readers of
+/// sudo's log what the script does.
+pub(super) fn remote_command(user: &str, operations: &[&str]) -> String {
+    match user {
+        "root" => format!("sh -c '{RUN_SCRIPT}'"),
+        _ => format!(
+            r#"sh -c '{RELAY}' 'exec < "$0/in" > "$0/out"; {RUN_SCRIPT}' kelson {}"#,
+            operations.join(" ")
+        ),
+    }
+}
 
 const BEGIN: &str = "kelson-script-begins";
 const END: &str = "kelson-script-has-ended";
@@ -220,18 +242,48 @@ mod tests {
 
     #[test]
     fn a_script_and_its_input_arrive_unchanged_behind_a_banner() {
-        let login = format!("printf Welcome; {REMOTE_COMMAND}");
+        let login = format!("printf Welcome; {}", remote_command("root", &[]));
         let text = r#"\n \\ \c %s "$(id)" `id`"#;
         let output = run(&login, &format!("printf '%s\\n' '{text}'\ncat"), "input\n");
         assert_eq!(output.unwrap(), [text, "input"]);
     }
 
     #[test]
+    fn sudo_sees_the_operations_but_neither_the_input_nor_the_output() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (sudo, log) = (scratch.path().join("sudo"), scratch.path().join("log"));
+        let login = |sudo_script: &str| {
+            format!(
+                "printf '%s\\n' '#!/bin/sh' '{sudo_script}' > {0}; chmod +x {0}; PATH={1}:$PATH; {2}",
+                sudo.display(),
+                scratch.path().display(),
+                remote_command("ubuntu", &["receive"])
+            )
+        };
+        let logging = login(&format!(
+            r#"shift; echo "$@" > {0}; tee -a {0} | "$@" | tee -a {0}"#,
+            log.display()
+        ));
+        assert_eq!(
+            run(&logging, "echo secret; cat", "secret\n").unwrap(),
+            ["secret"; 2]
+        );
+        let log = std::fs::read_to_string(log).unwrap();
+        assert!(log.contains("kelson receive") && !log.contains("secret"), "{log}");
+        let refusing = login("echo a password is required >&2; exit 1");
+        assert_eq!(
+            run(&refusing, "true", "").unwrap_err().to_string(),
+            "a password is required"
+        );
+    }
+
+    #[test]
     fn only_a_script_that_has_reached_its_end_counts() {
+        let root = &*remote_command("root", &[]);
         let failure = |login, script| format!("{:#}", run(login, script, "").unwrap_err());
         assert!(failure("echo Please log in as ubuntu", "true").contains("SSH_USER"));
         assert!(failure("cat", "true").contains("SSH_USER"));
-        assert!(failure(REMOTE_COMMAND, "exit 0").contains("ended early"));
-        assert_eq!(failure(REMOTE_COMMAND, "echo the cause >&2; exit 1"), "the cause");
+        assert!(failure(root, "exit 0").contains("ended early"));
+        assert_eq!(failure(root, "echo the cause >&2; exit 1"), "the cause");
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tempfile::TempDir;
 
-use super::session::{REMOTE_COMMAND, Session};
+use super::session::{Session, remote_command};
 use crate::cluster::desired::ClientUrls;
 use crate::setup::names::check_login;
 use kelson_member::config::urls::Url;
@@ -98,7 +98,7 @@ impl Connection {
         } else {
             LOGIN_TIMEOUT
         };
-        let master = log_in(target.command(&options), login_timeout)?;
+        let master = log_in(target.command(&options, &[]), login_timeout)?;
         Ok(Self {
             target,
             tunnels,
@@ -106,34 +106,39 @@ impl Connection {
         })
     }
 
-    /// Starts `script`, as [`Session::start`] does.
-    pub(super) fn start(&mut self, script: &str, epilogue: &str) -> anyhow::Result<Session> {
+    /// Starts `script`, as [`Session::start`] does. See [`remote_command`] for `operations`.
+    pub(super) fn start(
+        &mut self,
+        script: &str,
+        epilogue: &str,
+        operations: &[&str],
+    ) -> anyhow::Result<Session> {
         if !self.master.is_alive() {
             bail!("the SSH connection has ended");
         }
         let options = ["ControlMaster=no", "BatchMode=yes", "ClearAllForwardings=yes"].map(str::to_owned);
-        Session::start(self.target.command(&options), script, epilogue)
+        Session::start(self.target.command(&options, operations), script, epilogue)
     }
 }
 
 impl Target {
-    fn command(&self, options: &[String]) -> Command {
+    fn command(&self, options: &[String], operations: &[&str]) -> Command {
         let mut ssh = Command::new("ssh");
         let socket = format!("ControlPath={}/ssh", self.sockets.path().display());
         for option in options
             .iter()
             .map(String::as_str)
             .chain(TIMEOUTS)
-            .chain([&*socket])
+            // ssh refuses a command beside a `RemoteCommand` of the user's configuration.
+            .chain([&*socket, "RemoteCommand=none"])
         {
             ssh.args(["-o", option]);
         }
-        let sudo = if self.user == "root" { "" } else { "sudo -n " };
         ssh.args([
             "-T",
             "--",
             &format!("{}@{}", self.user, self.address),
-            &format!("{sudo}{REMOTE_COMMAND}"),
+            &remote_command(&self.user, operations),
         ]);
         ssh
     }
@@ -170,7 +175,7 @@ mod tests {
 
     #[test]
     fn only_a_failure_of_ssh_or_sudo_is_a_failed_login() {
-        assert!(log_in_with(REMOTE_COMMAND).is_ok());
+        assert!(log_in_with(&remote_command("root", &[])).is_ok());
         for (cause, status) in [("Permission denied", 255), ("sudo: a password is required", 1)] {
             let result = log_in_with(&format!("echo '{cause}' >&2; exit {status}"));
             let error = result.err().unwrap();

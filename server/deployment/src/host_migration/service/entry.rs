@@ -15,6 +15,7 @@ use crate::host_migration::paths::{self, is_same, is_within};
 use crate::host_migration::process::Process;
 use crate::host_migration::protocol::Findings;
 use crate::host_migration::unit::KELSON;
+use crate::host_migration::unit_text;
 use crate::setup::settings::DEFAULT_DATA_DIR;
 use kelson_member::base::clock::wall_time;
 
@@ -211,13 +212,13 @@ impl Service {
                  paths of the original files in etcd's settings, and restart etcd."
             ));
         }
-        let unit_text = inheritance::text_of(&self.etcd);
+        let unit_text = unit_text::text_of(&self.etcd);
         if inheritance::has_call_filter(&unit_text) {
             findings.notes.push(format!(
                 "kelson.service gets its own SystemCallFilter= in place of that of {name}.service, because Kelson makes other system calls."
             ));
         }
-        let unit_settings = inheritance::settings_in(&unit_text, "Service");
+        let unit_settings = unit_text::settings_in(&unit_text, "Service");
         if unit_settings
             .iter()
             .any(|(setting, _)| ["ExecStartPre", "ExecStartPost"].contains(&&**setting))

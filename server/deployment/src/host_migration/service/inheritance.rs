@@ -3,13 +3,10 @@
 //! The playbook that has installed etcd keeps resetting the owner and the mode of its keys and its data.
 //! Only a member with etcd's user, groups and sandbox is sure to keep its access.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::setup::UNIT;
-use crate::drop_ins::UNITS;
-use crate::host_migration::paths;
-use crate::host_migration::unit::Unit;
+use crate::host_migration::unit_text::{expand, settings_in};
 use crate::setup::env_file::quote;
 
 /// The beginnings of the settings of `[Service]` that Kelson takes over.
@@ -48,6 +45,7 @@ User=root
 Group=
 WorkingDirectory=/
 StateDirectory=
+LogsDirectory=
 NoNewPrivileges=no
 ProtectSystem=no
 ProtectHome=no
@@ -72,37 +70,6 @@ SystemCallFilter=
 SystemCallErrorNumber=
 ";
 
-/// Returns the text of the unit `unit`, followed by that of its drop-ins.
-pub(super) fn text_of(unit: &Unit) -> String {
-    let listed = [unit.property("FragmentPath"), unit.property("DropInPaths")].join(" ");
-    let mut files: Vec<_> = listed.split_whitespace().map(PathBuf::from).collect();
-    if files.is_empty() {
-        files.push(Path::new(UNITS).join(format!("{}.service", unit.name)));
-        files.extend(paths::entries(&unit.drop_in("")));
-    }
-    let texts = files.iter().filter_map(|path| fs::read_to_string(path).ok());
-    texts.collect::<Vec<_>>().join("\n")
-}
-
-/// Returns the names and the values of the settings in `text` that are in the section `section`.
-pub(super) fn settings_in(text: &str, section: &str) -> Vec<(String, String)> {
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with(['#', ';']));
-    let text = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
-    let mut is_in_section = false;
-    let mut settings = Vec::new();
-    for line in text.lines() {
-        if let Some(name) = line.strip_prefix('[') {
-            is_in_section = name.strip_suffix(']') == Some(section);
-        } else if let (true, Some((name, value))) = (is_in_section, line.split_once('=')) {
-            settings.push((name.trim().to_owned(), value.trim().to_owned()));
-        }
-    }
-    settings
-}
-
 /// Returns Kelson's drop-in for etcd's unit `name`, whose text is `text`. `directories` hold the data.
 pub(super) fn drop_in(name: &str, text: &str, directories: &[&Path]) -> String {
     let mut drop_in =
@@ -113,10 +80,26 @@ pub(super) fn drop_in(name: &str, text: &str, directories: &[&Path]) -> String {
             quote(&directory.to_string_lossy()).replace('%', "%%")
         );
     }
-    for (setting, value) in settings_in(text, "Unit") {
+    let settings = settings_in(text, "Unit");
+    let predecessors = settings
+        .iter()
+        .filter(|(setting, _)| setting == "After")
+        .flat_map(|(_, units)| units.split_whitespace());
+    let predecessors: Vec<_> = predecessors.filter(|unit| *unit != "kelson.service").collect();
+    for (setting, value) in &settings {
         let words = value.split_whitespace();
+        // A unit that etcd starts and waits for may put its keys in place. Once etcd is disabled, nothing else
+        // would start that unit. It is only wanted, so that its restart does not stop the member.
+        if ["Requires", "Wants", "BindsTo"].contains(&setting.as_str()) {
+            for unit in words
+                .clone()
+                .filter(|unit| predecessors.contains(unit) && !unit.ends_with(".mount"))
+            {
+                drop_in += &format!("Wants={}\n", expand(unit, name));
+            }
+        }
         let value = match setting.as_str() {
-            "RequiresMountsFor" | "ConditionPathIsMountPoint" | "AssertPathIsMountPoint" => value,
+            "RequiresMountsFor" | "ConditionPathIsMountPoint" | "AssertPathIsMountPoint" => value.clone(),
             "After" => words
                 .filter(|unit| *unit != "kelson.service")
                 .collect::<Vec<_>>()
@@ -172,29 +155,6 @@ fn is_set(text: &str, name: &str) -> bool {
     last.is_some_and(|(_, value)| !value.is_empty())
 }
 
-/// Expands the specifiers in `value` that stand for parts of the unit's `name`, since Kelson's unit has
-/// another name.
-fn expand(value: &str, name: &str) -> String {
-    let (prefix, instance) = name.split_once('@').unwrap_or((name, ""));
-    let full_name = format!("{name}.service");
-    let meanings = [
-        ("%n", &*full_name),
-        ("%N", name),
-        ("%p", prefix),
-        ("%P", prefix),
-        ("%i", instance),
-        ("%I", instance),
-    ];
-    let expand_part = |part: &str| {
-        meanings
-            .iter()
-            .fold(part.to_owned(), |part, (specifier, meaning)| {
-                part.replace(specifier, meaning)
-            })
-    };
-    value.split("%%").map(expand_part).collect::<Vec<_>>().join("%%")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,11 +202,11 @@ mod tests {
 
     #[test]
     fn the_user_the_limits_and_the_mounts_are_taken_over() {
-        let unit = "[Unit]\nAfter=network.target srv.mount\nRequires=docker.service srv.mount\nConflicts=etcd2.service\n\
+        let unit = "[Unit]\nAfter=keys.service srv.mount\nRequires=docker.service keys.service srv.mount\nConflicts=etcd2.service\n\
                     [Service]\nType=notify\nUser=%p-%i\n# Nice=1\nExecStart=/usr/bin/etcd \\\n  User=nobody\nIOSchedulingClass = realtime\n\
                     Restart=no\nCPUQuota=50%%i\n[Install]\nAlias=etcd2.service\n[Service]\nNice=-10\n";
         let text = drop_in("etcd@main", unit, &[Path::new("/srv/etcd")]).replace(DEFAULTS, "");
-        let expected = "[Unit]\nRequiresMountsFor=/srv/etcd\nAfter=network.target srv.mount\nRequires=srv.mount\n\n\
+        let expected = "[Unit]\nRequiresMountsFor=/srv/etcd\nAfter=keys.service srv.mount\nWants=keys.service\nRequires=srv.mount\n\n\
                         [Service]\nUser=etcd-main\nIOSchedulingClass=realtime\nCPUQuota=50%%i\nNice=-10\n";
         assert_eq!(text.split_once('\n').unwrap().1, expected);
         assert_eq!(

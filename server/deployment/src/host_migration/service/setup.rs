@@ -16,6 +16,7 @@ use crate::host_migration::protocol::Findings;
 use crate::host_migration::runnable::check_writable;
 use crate::host_migration::system::{self, run};
 use crate::host_migration::unit::{self, KELSON};
+use crate::host_migration::unit_text;
 use crate::setup::env_file::quote;
 use crate::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE};
 use kelson_member::config::flags::{self, Flag, usage};
@@ -208,9 +209,7 @@ impl Service {
     /// Returns the contents of [`ETCD_USER_FILE`] for a migration in `form`.
     pub(crate) fn user_drop_in(&self, form: Form) -> String {
         match form {
-            Form::InPlace => {
-                inheritance::portable_drop_in(&self.etcd.name, &inheritance::text_of(&self.etcd))
-            }
+            Form::InPlace => inheritance::portable_drop_in(&self.etcd.name, &unit_text::text_of(&self.etcd)),
             Form::OwnUser | Form::Verbatim => String::new(),
         }
     }
@@ -235,7 +234,7 @@ impl Service {
                 .chain(&self.wal_dir)
                 .map(PathBuf::as_path)
                 .collect();
-            return inheritance::drop_in(&self.etcd.name, &inheritance::text_of(&self.etcd), &directories);
+            return inheritance::drop_in(&self.etcd.name, &unit_text::text_of(&self.etcd), &directories);
         }
         let mut text = String::new();
         // Without its disk, the member would bootstrap an empty cluster.

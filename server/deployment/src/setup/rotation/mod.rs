@@ -13,10 +13,13 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use anyhow::{Context, anyhow, bail};
 
-use super::authority::{Authority, CLIENT_CA, PEER_CA, Pair, random};
-use super::certificate::Certificate;
+use super::authority::{Authority, BACKDATING, CLIENT_CA, PEER_CA, Pair, random};
+use super::certificate::{Certificate, now};
 use super::clients::{self, Issued};
 use super::directory::Directory;
 use super::revocation::Revoked;
@@ -259,6 +262,21 @@ impl Rotation {
     pub(crate) fn new_clients(&self, directory: &Directory) -> anyhow::Result<Vec<String>> {
         let clients = clients::of(directory, &self.new_ca(directory, CLIENT_CA)?.certificate)?;
         Ok(clients.into_iter().map(|client| client.stem).collect())
+    }
+
+    /// Returns the common names of those clients.
+    pub(crate) fn new_client_names(&self, directory: &Directory) -> anyhow::Result<BTreeSet<String>> {
+        let clients = clients::of(directory, &self.new_ca(directory, CLIENT_CA)?.certificate)?;
+        Ok(clients
+            .iter()
+            .map(|client| bounded(client.certificate.common_name()))
+            .collect())
+    }
+
+    /// Returns the time since the rotation began.
+    pub(crate) fn age(&self, directory: &Directory) -> anyhow::Result<Duration> {
+        let beginning = self.new_ca(directory, CLIENT_CA)?.certificate.start() + BACKDATING;
+        Ok((now() - beginning).try_into().unwrap_or_default())
     }
 
     /// Returns a test for the certificates of the old client CA. It takes a certificate's issuer and that

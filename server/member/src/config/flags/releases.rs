@@ -81,6 +81,17 @@ const GATES_SINCE_3_7: [&str; 2] = ["FastLeaseKeepAlive", "PriorityRequest"];
 /// renewals, and the root role for compactions. Source: etcd's changelogs.
 const STRICT_AUTH: Since = [42, 28, 9, 0];
 
+/// The flags that take a list of names, and the first releases that split that list. An earlier one takes it
+/// for one name, and so refuses every certificate. Source: etcd's pull request 18160.
+const NAME_LISTS: ([&str; 3], Since) = (
+    [
+        "client-cert-allowed-hostname",
+        "peer-cert-allowed-cn",
+        "peer-cert-allowed-hostname",
+    ],
+    [NO, 15, 0, 0],
+);
+
 /// How a release would treat some settings.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Review {
@@ -185,6 +196,10 @@ impl Release {
 
     /// Says what is wrong with `value`, as the rest of a sentence about the flag `name`.
     fn fault_in_value(self, name: &str, value: &str) -> Option<String> {
+        let (list_flags, since) = NAME_LISTS;
+        if list_flags.contains(&name) && value.contains(',') && !self.is_at_least(since) {
+            return Some("must be one name, because etcd takes a list only from 3.5.15 on".to_owned());
+        }
         // Kelson's parser also takes days, which Go's does not.
         let is_duration = go_value::parse_duration(value).is_ok() && !value.contains('d');
         let (is_valid, fault) = match find(name).or(renamed(name))?.kind {
@@ -289,6 +304,17 @@ mod tests {
         let line = "--quota-backend-bytes=-1 --election-timeout 5000 --auto-compaction-retention=8 --pre-vote \
                     --corrupt-check-time=24h --feature-gates=PriorityRequest=true";
         assert_eq!(refusals("3.7.1", line), [""; 0]);
+    }
+
+    #[test]
+    fn only_a_later_release_takes_a_list_of_names() {
+        for (version, names, count) in [("3.5.14", "a,b", 1), ("3.5.14", "a", 0), ("3.5.15", "a,b", 0)] {
+            assert_eq!(
+                refusals(version, &format!("--peer-cert-allowed-cn={names}")).len(),
+                count,
+                "{version} {names}"
+            );
+        }
     }
 
     #[test]

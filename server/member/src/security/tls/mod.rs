@@ -29,6 +29,7 @@ mod refusal;
 mod rejections;
 mod reload;
 mod revocation;
+mod revoked_peers;
 mod san;
 mod self_signed;
 #[cfg(any(test, feature = "testing"))]

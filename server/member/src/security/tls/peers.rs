@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kelson_raft::network::transport::{Halves, Listener, Reader, Transport, Writer};
+use kelson_raft::network::transport::{Halves, Listener, Reader, RevokedHandler, Transport, Writer};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls_pki_types::ServerName;
@@ -20,6 +20,7 @@ use super::expiry::{InUse, Validity};
 use super::key_pair::ReloadedPair;
 use super::recheck::{PeerTrust, Presented};
 use super::reload::Reloaded;
+use super::revoked_peers::RevocationCheck;
 use super::verifiers::ServerVerifier;
 use super::wording::in_plain_words;
 use super::{Acceptor, Endpoint, LoadErrors, Rejections, Trusting};
@@ -51,7 +52,9 @@ pub struct PeerTransport {
 
 /// How this member answers under TLS.
 struct PeerSite {
+    /// Ignores the revocation list, which `revocations` applies after the handshake.
     acceptor: Acceptor,
+    revocations: Option<RevocationCheck>,
     /// Whether `acceptor` requires a certificate. Without a CA bundle it only encrypts.
     has_trusted_ca: bool,
     checks_address: bool,
@@ -89,7 +92,14 @@ impl PeerTransport {
             None
         } else {
             Some(Arc::new(PeerSite {
-                acceptor: Acceptor::for_peers(settings, policy)?,
+                acceptor: Acceptor::for_peers(
+                    &TlsSettings {
+                        revoked_file: None,
+                        ..settings.clone()
+                    },
+                    policy,
+                )?,
+                revocations: RevocationCheck::open(settings, policy)?,
                 has_trusted_ca: settings.trusted_ca_file.is_some(),
                 checks_address: !settings.skip_client_san_verification,
                 rejections,
@@ -254,6 +264,7 @@ impl Transport for PeerTransport {
                     site,
                     trust: self.trust.clone(),
                     handshakes: JoinSet::new(),
+                    on_revoked: None,
                 }),
             })
         })
@@ -280,6 +291,7 @@ struct SecureListener {
     trust: PeerTrust,
     /// Each holds a slot of the peer pool, which bounds their number.
     handshakes: JoinSet<Option<Secured>>,
+    on_revoked: Option<RevokedHandler>,
 }
 
 /// An accepted connection whose TLS handshake has completed.
@@ -292,6 +304,10 @@ struct Secured {
 impl Listener for SecureListener {
     fn verifies_certificates(&self) -> bool {
         self.site.has_trusted_ca
+    }
+
+    fn on_revoked(&mut self, handler: RevokedHandler) {
+        self.on_revoked = Some(handler);
     }
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
@@ -308,7 +324,7 @@ impl Listener for SecureListener {
                         }
                     }
                     connection = self.socket.accept() => {
-                        self.handshakes.spawn(self.site.clone().handshake_unless_evicted(connection));
+                        self.handshakes.spawn(self.site.clone().handshake_unless_evicted(connection, self.on_revoked.clone()));
                     }
                 }
             }
@@ -320,11 +336,12 @@ impl PeerSite {
     async fn handshake_unless_evicted(
         self: Arc<Self>,
         PeerConnection { stream, remote, slot }: PeerConnection,
+        on_revoked: Option<RevokedHandler>,
     ) -> Option<Secured> {
         let stream = tokio::select! {
             biased;
             () = slot.evicted() => None,
-            stream = self.handshake(stream, remote) => stream,
+            stream = self.handshake(stream, remote, on_revoked) => stream,
         };
         Some(Secured {
             stream: stream?,
@@ -333,12 +350,30 @@ impl PeerSite {
         })
     }
 
-    async fn handshake(&self, stream: Socket, remote: Option<IpAddr>) -> Option<TlsStream<Socket>> {
+    async fn handshake(
+        &self,
+        stream: Socket,
+        remote: Option<IpAddr>,
+        on_revoked: Option<RevokedHandler>,
+    ) -> Option<TlsStream<Socket>> {
         let must_name = if self.checks_address { remote } else { None };
-        let stream = self.acceptor.accept_from(stream, must_name).await;
-        stream
-            .inspect_err(|rejected| self.rejections.note(Endpoint::Peer, remote, rejected))
-            .ok()
+        let note = |rejected| self.rejections.note(Endpoint::Peer, remote, &rejected);
+        let stream = self
+            .acceptor
+            .accept_from(stream, must_name)
+            .await
+            .map_err(note)
+            .ok()?;
+        if let Some(revocations) = &self.revocations
+            && let Err(rejected) = revocations.verify(stream.get_ref().1).await
+        {
+            note(rejected);
+            let (reader, writer) = tokio::io::split(stream);
+            // The rejection is logged already.
+            let _ = on_revoked?((Box::new(reader), Box::new(writer))).await;
+            return None;
+        }
+        Some(stream)
     }
 }
 

@@ -1,7 +1,8 @@
 //! `kelson cluster adopt`: moves a running etcd cluster to Kelson, and writes its directory.
 
+use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 
@@ -405,7 +406,8 @@ fn directory_advice(inputs: &MigrationInputs, fleet: &Fleet) -> Option<String> {
     let directory = &inputs.quoted_root;
     match inputs.root.is_dir() {
         true => Some(format!(
-            "Copy {directory} to a safe place. It contains the snapshot, and the credentials that you passed."
+            "Copy {directory} to a safe place. It contains the snapshot, and the credentials that you passed.{}",
+            lacking_files(&inputs.root).unwrap_or_default()
         )),
         false if fleet.has_static_pods() => None,
         false => Some(format!(
@@ -413,4 +415,22 @@ fn directory_advice(inputs: &MigrationInputs, fleet: &Fleet) -> Option<String> {
             inputs.addresses[0]
         )),
     }
+}
+
+/// Returns a sentence about the files that the members need and the cluster directory at `root` lacks.
+fn lacking_files(root: &Path) -> Option<String> {
+    let directory = Directory::open(root).ok()?;
+    let members = Layout::read(&directory, Layout::locations(&directory).ok()?)
+        .ok()?
+        .members;
+    let paths = members.iter().flat_map(|member| {
+        member
+            .needed_files
+            .iter()
+            .filter(|path| member.file_at(path).is_none())
+    });
+    let paths = Vec::from_iter(paths.map(String::as_str).collect::<BTreeSet<_>>());
+    (!paths.is_empty()).then(|| {
+        format!(" Also keep a copy of the hosts' certificates and keys, which the directory lacks and a restore needs: {}.", paths.join(", "))
+    })
 }

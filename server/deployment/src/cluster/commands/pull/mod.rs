@@ -15,6 +15,7 @@ use anyhow::Context;
 use self::survey::Survey;
 use super::shared::{self, CONSENT, LOGIN};
 use crate::cluster::act::Cluster;
+use crate::cluster::deployments::{self, Claims};
 use crate::cluster::desired::binary::{Binary, Recipients};
 use crate::cluster::desired::{Credentials, Layout, Scope, checked_address};
 use crate::cluster::forecast::Forecast;
@@ -115,6 +116,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     // cluster's.
     survey.leave_ids()?;
     directory.commit()?;
+    deployments::mark(root);
     tell(&format!(
         "The cluster directory {quoted_path} is up to date. Back it up again, and load its cluster.env again."
     ))
@@ -169,6 +171,7 @@ fn observe(arguments: &Arguments, directory: &Directory, survey: &Survey) -> any
         credentials,
         binary,
         Default::default(),
+        Claims::default(),
     )?;
     // The machines may not have the directory's id yet, and the survey has found out whose they are.
     let unmarked_addresses = survey.unmarked_addresses();

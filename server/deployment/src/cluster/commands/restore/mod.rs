@@ -1,5 +1,6 @@
 //! `kelson cluster restore`: replaces the data of all members by a snapshot, or by a moment of the archive.
 
+mod access;
 mod bucket;
 mod snapshot;
 
@@ -8,6 +9,7 @@ use std::io::Write;
 use anyhow::{anyhow, bail};
 use kelson_storage::revision::recovery_revision;
 
+use self::access::Comparison;
 use self::snapshot::{Snapshot, Source};
 use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
 use crate::cluster::act::Cluster;
@@ -55,6 +57,7 @@ pub(super) const COMMAND: Command = Command {
         IDENTITY.help("File with the private age key of an encrypted backup or archive; by default DIR/archive.key."),
         Flag::value("new-revision", "", "The revision to start at; by default one derived from the local clock."),
         Flag::switch("skip-hash-check", "false", "Accept a FILE without a SHA-256 digest, such as a copy of etcd's member/snap/db."),
+        Flag::switch("allow-weaker-auth", "false", "Restore even if that turns auth off, or brings back a user or a permission that the cluster no longer has."),
         WITHOUT,
     ], CONSENT, CONNECTION],
     run,
@@ -131,9 +134,10 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         ..Goal::default()
     };
 
-    let auth_warning = new_snapshot
-        .as_ref()
-        .and_then(|snapshot| auth_warning(&cluster, snapshot));
+    let auth_warning = match &new_snapshot {
+        Some(snapshot) => check_auth(&cluster, snapshot, arguments.is_set("allow-weaker-auth")?)?,
+        None => None,
+    };
     let has_only_empty_machines = !cluster.sites.iter().any(|site| site.was_installed);
     let mut run = Run::new(cluster, goal);
     run.set_recovery(record);
@@ -205,16 +209,18 @@ fn new_restore_warning(cluster: &Cluster, snapshot: &Snapshot, starting_revision
     )
 }
 
-/// Returns a warning if the snapshot has auth off, unless the members report the same.
-fn auth_warning(cluster: &Cluster, snapshot: &Snapshot) -> Option<String> {
-    let is_off_already = cluster
-        .sites
-        .iter()
-        .filter_map(|site| site.report())
-        .any(|report| !report.auth_enabled);
-    (!snapshot.has_auth && !is_off_already).then(|| {
-        "The snapshot has AUTH TURNED OFF, so every client that can connect will have full access until 'kelson auth enable'.".to_owned()
-    })
+/// Fails if the snapshot gives clients rights that the cluster denies them, unless that `is_allowed`. Returns
+/// a warning.
+fn check_auth(cluster: &Cluster, snapshot: &Snapshot, is_allowed: bool) -> anyhow::Result<Option<String>> {
+    match access::compare(&snapshot.access, cluster) {
+        Comparison::Harmless => Ok(None),
+        Comparison::Unknown(warning) => Ok(Some(warning)),
+        Comparison::Weaker(gains) if is_allowed => Ok(Some(format!("With this snapshot, {gains}."))),
+        Comparison::Weaker(gains) => bail!(
+            "with this snapshot, {gains}. To restore it anyway, add --allow-weaker-auth, and repeat the restrictions afterwards. Nothing \
+             was changed"
+        ),
+    }
 }
 
 fn resumed_restore_warning(record: &Record) -> &'static str {

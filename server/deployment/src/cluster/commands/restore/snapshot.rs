@@ -11,6 +11,7 @@ use anyhow::{Context, anyhow};
 use kelson_storage::etcd::{Database, Status};
 use tempfile::{NamedTempFile, TempPath};
 
+use super::access::Access;
 use super::bucket;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::desired::record::{SNAPSHOT_COPY, SNAPSHOT_PART};
@@ -45,8 +46,7 @@ pub(super) struct Snapshot {
     pub bytes: u64,
     /// Whether the file ends with a SHA-256 digest, which has been verified.
     pub has_digest: bool,
-    /// Whether auth is enabled in it.
-    pub has_auth: bool,
+    pub access: Access,
 }
 
 impl Source {
@@ -110,7 +110,7 @@ impl Source {
             keys: status.keys,
             bytes: database.bytes(),
             has_digest: database.has_digest(),
-            has_auth: database.header().auth.is_enabled(),
+            access: Access::of_backup(&database.header().auth),
         })
     }
 }

@@ -9,6 +9,7 @@ use anyhow::{anyhow, bail};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::ending::unloaded_flag;
+use crate::cluster::notices::CLIENT_MEMORY_SECONDS;
 use crate::cluster::remote::pause;
 use kelson_commands::diagnosis::status::client_certificates::in_use;
 use kelson_member::frontend::status_page::report::Report;
@@ -157,4 +158,39 @@ pub(super) fn former_clients(
         }
     }
     lines
+}
+
+/// Returns a sentence for each of the `clients` that may use the old CA although no report lists it, because
+/// a member has restarted in the `rotation_age` since the rotation began.
+pub(super) fn unlisted_clients(
+    reports: &[Report],
+    clients: &BTreeSet<String>,
+    rotation_age: Duration,
+) -> Vec<String> {
+    // The age is rounded up, because a certificate's dates are whole seconds.
+    let has_forgotten = |report: &&Report| {
+        report.uptime_seconds
+            < rotation_age
+                .as_secs()
+                .saturating_sub(2)
+                .min(CLIENT_MEMORY_SECONDS)
+    };
+    let Some(restarted) = reports.iter().find(has_forgotten) else {
+        return Vec::new();
+    };
+    let entries = reports
+        .iter()
+        .flat_map(|report| &report.client_certificates.entries);
+    let listed: BTreeSet<_> = entries.map(|entry| &entry.common_name).collect();
+    let sentence = |client| {
+        format!(
+            "The client {client:?} may use the old CA: it has not connected since {} restarted and forgot its clients.",
+            restarted.name
+        )
+    };
+    clients
+        .iter()
+        .filter(|client| !listed.contains(client))
+        .map(sentence)
+        .collect()
 }

@@ -169,7 +169,12 @@ fn check_clients(
 ) -> Result<Vec<String>, CommandError> {
     cluster.connect_on_all_routes();
     let reports = evidence::await_files(cluster)?;
-    let lines = evidence::former_clients(&reports, rotation.is_former_issuer(directory)?);
+    let mut lines = evidence::former_clients(&reports, rotation.is_former_issuer(directory)?);
+    lines.extend(evidence::unlisted_clients(
+        &reports,
+        &rotation.new_client_names(directory)?,
+        rotation.age(directory)?,
+    ));
     if lines.is_empty() || is_forced {
         let caveat = notices::incomplete_clients_caveat(&reports.iter().collect::<Vec<_>>());
         return Ok(lines.into_iter().chain(caveat).collect());

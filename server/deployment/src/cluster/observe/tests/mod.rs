@@ -309,6 +309,7 @@ fn copy_of(root: &std::path::Path) -> tempfile::TempDir {
 
 fn undone_change(wanted: &DesiredMember, facts: &Facts, scope: Scope) -> Option<String> {
     Comparison {
+        allows_revert: false,
         wanted,
         facts,
         members: &[wanted],
@@ -391,6 +392,7 @@ fn an_addition_that_the_cluster_has_refused_outdates_no_copy() {
             ..View::default()
         };
         let comparison = Comparison {
+            allows_revert: false,
             wanted: &wanted,
             facts: &facts,
             members: &[&wanted],
@@ -417,7 +419,7 @@ fn lost_credentials_come_only_from_a_copy_that_has_the_newest() {
     facts.digests.remove("google.json");
     for (log, is_delivered) in [("", true), ("replaced google.json #1\n", false)] {
         facts.trust_log = Log::parse(log.as_bytes());
-        let target = target::of(&wanted, &facts, Scope::Nothing, &[]).unwrap();
+        let target = target::of(&wanted, &facts, Scope::Nothing, &[], &Default::default()).unwrap();
         assert_eq!(target.files.contains_key("google.json"), is_delivered);
     }
 }
@@ -479,7 +481,7 @@ fn a_revocation_that_misses_a_renewed_certificate_is_refused() {
     let deploys_list = |facts: &Facts| {
         let mut facts = facts.clone();
         facts.flattened = revoking.flattened.clone();
-        let member = target::of(&revoking, &facts, Scope::DataKey, &[]).unwrap();
+        let member = target::of(&revoking, &facts, Scope::DataKey, &[], &Default::default()).unwrap();
         member.files.contains_key(revocation::FILE)
     };
     assert!(!deploys_list(&facts) && deploys_list(&before_renewal));
@@ -512,7 +514,14 @@ fn a_command_delivers_and_restarts_only_for_what_it_names() {
     facts.digests.remove("peer-ca.crt");
     run_certs(scratch.path(), "renew");
     run_certs(scratch.path(), "member m2=10.0.0.2");
-    let target = target::of(&read_member(scratch.path()).unwrap(), &facts, Scope::Members, &[]).unwrap();
+    let target = target::of(
+        &read_member(scratch.path()).unwrap(),
+        &facts,
+        Scope::Members,
+        &[],
+        &Default::default(),
+    )
+    .unwrap();
     assert_eq!(target.wal_dir, "/srv/wal");
     let differences = Differences {
         scope: Scope::Members,
@@ -647,7 +656,14 @@ fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
     run_certs(current.path(), "revoke one");
     run_certs(colleagues.path(), "revoke other");
     let delivered_paths = |facts: &Facts| {
-        let target = target::of(&read_member(current.path()).unwrap(), facts, Scope::Nothing, &[]).unwrap();
+        let target = target::of(
+            &read_member(current.path()).unwrap(),
+            facts,
+            Scope::Nothing,
+            &[],
+            &Default::default(),
+        )
+        .unwrap();
         let differences = Differences {
             scope: Scope::Nothing,
             ..differences(&target, facts)
@@ -725,6 +741,7 @@ fn a_reverted_setting_gives_the_flag_that_reverts_it_without_a_secret() {
         b"set ETCD_LOG_LEVEL #1\nset ETCD_AUTO_COMPACTION_RETENTION #2\nset AWS_SECRET_ACCESS_KEY #3\nset ETCD_NAME #4\n",
     );
     let comparison = Comparison {
+        allows_revert: false,
         wanted: &wanted,
         facts: &facts,
         members: &[&wanted],

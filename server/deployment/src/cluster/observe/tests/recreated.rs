@@ -2,12 +2,9 @@
 
 use super::{foreign_certificate, member, member_with, running, set};
 use crate::cluster::desired::DesiredMember;
-use crate::cluster::observe::recreation;
-use crate::cluster::observe::unconfirmed::Unconfirmed;
-use crate::cluster::remote::facts::Facts;
-use crate::cluster::world::Intent;
+use crate::cluster::observe::recreation::{self, Held};
 use crate::setup::certificate::{self, Certificate};
-use crate::setup::{env_file, revocation};
+use crate::setup::env_file;
 
 #[test]
 fn a_recreated_member_keeps_only_the_files_that_another_tool_has_renewed() {
@@ -101,156 +98,24 @@ fn a_recreated_member_gets_no_variable_that_its_unit_passes_as_a_flag() {
 }
 
 #[test]
-fn a_recreated_member_gets_no_shared_edit_that_the_cluster_does_not_run_with() {
+fn a_recreated_member_keeps_what_is_held_unless_it_could_not_start_with_that() {
     const QUOTA: &str = "ETCD_QUOTA_BACKEND_BYTES";
-    let version = |quota: &str| {
-        let mut member = member_with(&format!("{QUOTA}={quota}\n"));
-        member.files.insert("bucket.json".to_owned(), quota.into());
-        member
-    };
-    let (directory, other) = (version("1GiB"), version("8GiB"));
-    let (as_directory, as_other) = (running(&directory), running(&other));
-    let kept = Unconfirmed {
+    let mut wanted = member_with(&format!("{QUOTA}=1GiB\n"));
+    wanted.files.insert("bucket.json".to_owned(), "new".into());
+    let held = Held {
         variables: [QUOTA.to_owned()].into(),
         files: ["bucket.json".to_owned()].into(),
-        has_newer_settings: false,
+        refusal: None,
     };
-    let differing = (&directory, Some(&as_other));
-    let confirming = (&directory, Some(&as_directory));
-    let unreachable = (&directory, None);
-    let not_edited = (&other, Some(&as_other));
-    let edited_otherwise = (&other, Some(&as_directory));
-    // The peers, and whether `replace` and `restore` leave the machine's version alone.
-    for (peers, is_kept) in [
-        (&[][..], [true, true]),
-        (&[differing, differing], [true, true]),
-        (&[differing, confirming], [true, true]),
-        (&[unreachable, unreachable], [true, true]),
-        (&[confirming, confirming], [false, false]),
-        (&[confirming, unreachable], [false, false]),
-        (&[not_edited, not_edited], [false, true]),
-        (&[edited_otherwise, edited_otherwise], [true, true]),
+    for (installed, expected, gets_file) in [
+        (Some("8GiB"), Some("8GiB"), false),
+        (None, None, false),
+        (Some("much"), Some("1GiB"), true),
     ] {
-        for (intent, is_kept) in [Intent::Replace, Intent::Join].into_iter().zip(is_kept) {
-            let expected = if is_kept {
-                kept.clone()
-            } else {
-                Unconfirmed::default()
-            };
-            assert_eq!(
-                Unconfirmed::of(&directory, &as_other, intent, false, peers),
-                expected
-            );
-        }
-    }
-
-    let recreated = recreation::member(&directory, &as_other, &Default::default(), &kept).unwrap();
-    assert_eq!(recreated.variables[QUOTA], "8GiB");
-    assert!(!recreated.files.contains_key("bucket.json"));
-    let mut invalid = as_other.clone();
-    invalid
-        .settings
-        .as_mut()
-        .unwrap()
-        .insert(QUOTA.to_owned(), "much".to_owned());
-    let repaired = recreation::member(&directory, &invalid, &Default::default(), &kept).unwrap();
-    assert_eq!(repaired.variables[QUOTA], "1GiB");
-
-    // A variable that no machine has is held back too, but a file that a machine lacks is not.
-    let plain = running(&member());
-    let added = Unconfirmed::of(&directory, &plain, Intent::Replace, false, &[]);
-    assert_eq!((&added.variables, added.files.len()), (&kept.variables, 0));
-    let recreated = recreation::member(&directory, &plain, &Default::default(), &added).unwrap();
-    assert!(!recreated.variables.contains_key(QUOTA));
-
-    // A logged change, a new data directory and a first revocation are deployed.
-    let mut logged = directory.clone();
-    let lines = format!("set {QUOTA} #01\nreplaced bucket.json #02\n");
-    logged.files.insert("trust.log".to_owned(), lines.into());
-    let mut edited = member_with("ETCD_DATA_DIR=/srv/new\n");
-    set(&mut edited, revocation::SETTING.0, revocation::SETTING.1);
-    for (wanted, facts) in [(&logged, &as_other), (&edited, &plain)] {
-        assert_eq!(
-            Unconfirmed::of(wanted, facts, Intent::Join, false, &[]),
-            Unconfirmed::default()
-        );
-    }
-}
-
-/// Returns `wanted` with files that were written an hour ago, and the facts of a machine that got the files
-/// of `installed` `seconds` later.
-fn deployed_later(wanted: &DesiredMember, installed: &DesiredMember, seconds: i64) -> (DesiredMember, Facts) {
-    let hour_ago = certificate::now().unix_timestamp() - 3600;
-    let times = |time: i64| wanted.files.keys().map(|file| (file.clone(), time)).collect();
-    let facts = Facts {
-        modified_at: times(hour_ago + seconds),
-        ..running(installed)
-    };
-    let wanted = DesiredMember {
-        modified_at: times(hour_ago),
-        ..wanted.clone()
-    };
-    (wanted, facts)
-}
-
-#[test]
-fn a_machine_keeps_an_edit_for_it_alone_that_is_newer_than_the_cluster_directory() {
-    let mut wanted = member();
-    wanted.files.insert("edited".to_owned(), "old".into());
-    wanted.files.insert("truncated".to_owned(), "old".into());
-    let mut edited = wanted.clone();
-    set(&mut edited, "ETCD_LOG_LEVEL", "warn");
-    edited.files.insert("edited".to_owned(), "new".into());
-    edited.files.insert("truncated".to_owned(), Vec::new());
-    let as_wanted = running(&wanted);
-    let peers = [(&wanted, Some(&as_wanted)); 2];
-    let edits = &["ETCD_LOG_LEVEL", "edited"][..];
-    for intent in [Intent::Replace, Intent::Join] {
-        // The last of these times is in the future.
-        for (seconds, expected) in [(1, edits), (0, &[]), (-1, &[]), (7200, &[])] {
-            let (wanted, facts) = deployed_later(&wanted, &edited, seconds);
-            let kept = Unconfirmed::of(&wanted, &facts, intent, false, &peers);
-            let items: Vec<_> = kept.variables.into_iter().chain(kept.files).collect();
-            assert_eq!(items, expected, "{seconds}");
-        }
-    }
-}
-
-#[test]
-fn the_times_of_files_are_corrected_for_the_clock_of_the_machine() {
-    let member = member();
-    for skew in [-3 * 86_400, -600, 600, 3 * 86_400] {
-        for (seconds, is_newer) in [(30, true), (-30, false)] {
-            let (wanted, mut facts) = deployed_later(&member, &member, seconds + skew);
-            facts.time = Some(certificate::now() + time::Duration::seconds(skew));
-            let kept = Unconfirmed::of(&wanted, &facts, Intent::Replace, false, &[]);
-            assert_eq!(kept.has_newer_settings, is_newer, "{skew} {seconds}");
-        }
-    }
-}
-
-#[test]
-fn another_place_for_the_data_is_refused_only_if_the_copy_looks_outdated() {
-    for variable in ["ETCD_DATA_DIR", "ETCD_WAL_DIR"] {
-        let at = |place: &str| member_with(&format!("{variable}={place}\n"));
-        let (default, first, second) = (member(), at("/srv/a"), at("/srv/b"));
-        // The last column says whether `replace` and `restore` are refused.
-        for (in_directory, on_machine, seconds, expected) in [
-            (&first, &second, 1, [true, true]),
-            (&first, &second, -1, [false, false]),
-            (&first, &at("/srv/a/"), 1, [false, false]),
-            (&first, &default, 1, [true, true]),
-            (&first, &default, -1, [false, false]),
-            (&default, &second, 1, [true, true]),
-            (&default, &second, -1, [true, false]),
-            (&default, &default, 1, [false, false]),
-        ] {
-            let (wanted, facts) = deployed_later(in_directory, on_machine, seconds);
-            let is_refused = [Intent::Replace, Intent::Join].map(|intent| {
-                let kept = Unconfirmed::of(&wanted, &facts, intent, false, &[]);
-                kept.outdated_place(&wanted, &facts, intent, "DIR").is_some()
-            });
-            assert_eq!(is_refused, expected, "{variable} {} {seconds}", wanted.data_dir);
-        }
+        let mut machine = member();
+        installed.inspect(|quota| set(&mut machine, QUOTA, quota));
+        let recreated = recreation::member(&wanted, &running(&machine), &Default::default(), &held).unwrap();
+        assert_eq!(recreated.variables.get(QUOTA).map(String::as_str), expected);
+        assert_eq!(recreated.files.contains_key("bucket.json"), gets_file);
     }
 }

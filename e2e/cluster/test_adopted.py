@@ -2,7 +2,7 @@
 
 import pytest
 
-from e2e.cluster.test_regressions import suggested_command
+from e2e.cluster.steps import suggested_command
 from e2e.lab.hosts import Host
 from e2e.lab.site import expect
 from e2e.migration.layouts import CERTIFICATE_SECONDS, Kubespray
