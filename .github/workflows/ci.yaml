@@ -38,8 +38,11 @@ jobs:
       - uses: actions/setup-node@v6
         with: {node-version: 26}
       - uses: mamba-org/setup-micromamba@v3
-      - run: rustup default 1.100
-      # The tests need root for network namespaces and loop devices.
+      # The version is pinned because each release of clippy adds lints. The runners install no components by default.
+      - run: rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt && rustup default 1.100
+      - if: matrix.part == 'release'
+        run: sudo .ci/downgrade-containerd
+      # The tests need root for network namespaces and loop devices. sudo resets the environment, so the variables are passed on by name.
       - run: sudo env "CI=$CI" "PATH=$PATH" "HOME=$HOME" "KELSON_ADVISORIES=$ADVISORIES" .ci/run "$PART"
 
   # macOS is for development, so this job runs the README's commands and none of the suites that need Linux.

@@ -73,11 +73,15 @@ jobs:
         with: {python-version-file: .python-version}
       - uses: actions/setup-node@v6
         with: {node-version: 26}
+      - uses: actions/setup-java@v6
+        if: matrix.step == 'libraries'
+        with: {distribution: temurin, java-version: 25}
       - uses: mamba-org/setup-micromamba@v3
       - name: Install the tools
         run: |
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring dnsmasq-base faketime haproxy nftables openssh-server python3-venv strace valgrind
+          sudo .ci/downgrade-containerd
           rustup default 1.100
       # Many steps need root for network namespaces and loop devices.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask long --only "$STEP"
