@@ -3,6 +3,10 @@
 //! It builds an instrumented server, runs three members of it under load, with and without TLS and workers,
 //! and rebuilds with the resulting profile. This is not part of `cargo build --release` because it takes two
 //! builds and needs `llvm-profdata`, which Rust ships in the separate `llvm-tools` component.
+//!
+//! Grouping the hot functions with lld's `-z keep-text-section-prefix` gains nothing, because lld already
+//! orders the functions by the profile's call graph. Huge pages for the binary's code save about 10% of the
+//! CPU time under a light load, but cost each member 24 MiB of memory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

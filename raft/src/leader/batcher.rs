@@ -7,6 +7,11 @@
 //! The *window* is the number of entries that may be proposed and not yet applied. The *origin* of a command
 //! is the member whose client sent it. An origin keeps each command until it has applied it, and sends it
 //! again after a leader change, so this queue may drop commands whenever the leadership is lost.
+//!
+//! Forcing larger entries does not pay. A minimum interval of 0.4 to 15 ms between entries lowers the
+//! throughput of 16 clients by 15%, and gains nothing with 1,000 clients. Holding back a small batch while
+//! another entry is in flight saves up to 9% of the CPU time under kube-apiserver, but can cost a write an
+//! additional round trip.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

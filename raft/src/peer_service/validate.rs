@@ -3,6 +3,9 @@
 //! A request that no correct member sends is an error that ends the connection. openraft assumes that entries
 //! are in order and that no peer uses this member's id, and an undecodable command would permanently stop
 //! every member that applies it.
+//!
+//! The decoded commands are not kept for apply. That would save at most 2% of the CPU time, and a lagging
+//! follower would have to hold its entries in memory uncompressed.
 
 use std::io;
 

@@ -8,6 +8,9 @@
 //! An append without entries only announces a new commit index (a *commit notification*). It is usually sent
 //! as *quiet*, which tells the follower not to respond. It may also be delayed briefly, because the next
 //! append would carry the same information.
+//!
+//! An entry goes to all followers at once. Sending it to the third member only after the other two have it
+//! raises the latency of a single put by 10%, and delays that member's watchers.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,8 +1,7 @@
 //! Pacing of the storage thread: the pauses between its steps, and when checkpoints and index files are due.
 //!
 //! Background work competes with requests for the CPU, and with the WAL's fsyncs for the disk. The constants
-//! trade its progress against request latency. `docs/internals/tuning.md` lists the values that were
-//! rejected.
+//! trade its progress against request latency.
 
 use std::time::{Duration, Instant};
 
@@ -71,7 +70,8 @@ const DURABLE_BYTES_MIN: u64 = 1024 * 1024;
 /// much would not pause between its blocks.
 const DURABLE_FILE_BYTES_MIN: u64 = 8 * 1024 * 1024;
 
-/// Bytes written since the last durable checkpoint that force the next one.
+/// Bytes written since the last durable checkpoint that force the next one. A limit of 12 MiB gains no
+/// throughput for 16 KiB puts, and costs 5% more CPU time.
 pub(super) const DURABLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Bytes of rows between two durable checkpoints above which the thread's CPU throttling is disabled. Under

@@ -3,6 +3,9 @@
 //! The Linux scheduler favors threads that have used little CPU, so a mostly idle background thread may run
 //! until the next tick (4 ms at HZ=250) while request threads wait. To bound that delay, background work
 //! sleeps for 50 µs after every 100 µs of work.
+//!
+//! The storage thread does not run at a lower priority instead. That would improve the p99, but it starves
+//! the thread on a busy machine, and an unprivileged process cannot raise its priority again.
 
 use std::cell::Cell;
 use std::io;

@@ -8,6 +8,10 @@
 //!
 //! Leaving the zeros out under such a load raises the throughput of 16 KiB puts by 17%, although an fsync of
 //! 48 KiB takes 25% longer in such a file.
+//!
+//! A spare is zero-filled in steps, because zeroing all of it before one fsync raises the p99 at 1,000 puts
+//! per second from at most 9 ms to as much as 39 ms. Keeping 8 used segments instead of 2 lowers the
+//! throughput of 16 KiB puts by 20%, for an unknown reason.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -6,6 +6,14 @@
 //!
 //! The commit position is also saved in the WAL, but lazily. Raft does not need it to be durable, because a
 //! restarted member learns it from the leader.
+//!
+//! Waiting for more records before an fsync gains no throughput. Neither does `io_uring` with a linked write
+//! and fsync, which the default seccomp profiles of containers also forbid. Writing the WAL on the main
+//! thread would save an estimated 4% to 10% of the CPU time, but a member whose disk hangs would then stop
+//! sending heartbeats and serving reads.
+//!
+//! Every member syncs every entry immediately. Letting the third member delay its fsyncs saves 5% of the CPU
+//! time, but makes every write depend on two particular disks instead of the fastest two.
 
 use std::io;
 use std::sync::Arc;

@@ -11,6 +11,9 @@
 //! When the pass has collected enough rows, it pauses while they are deleted in revision order. It starts
 //! where the last finished compaction ended, and can be repeated after a crash because deletion is
 //! idempotent. The tombstones that the index file needs are left to a later pass; see [`super::tombstones`].
+//!
+//! The pass leaves read-ahead to the kernel. Announcing the next rows with `posix_fadvise` saves 40% of the
+//! reads, but costs about 20% more CPU time per row.
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;

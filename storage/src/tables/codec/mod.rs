@@ -7,6 +7,10 @@
 //! | `pack` | Compresses and encrypts a batch on helper threads |
 //! | `training` | Decides when to train a dictionary, and whether to keep it |
 //! | `decoder` | The keys and dictionaries of one commit |
+//!
+//! Cheaper zstd settings gain little on the recorded history in `bench/data`. Smaller hash tables and longer
+//! minimum matches save at most 1% of the time, and the `fast` strategy at most 5%. They take 2% to 6% more
+//! space.
 
 mod decoder;
 mod encoder;

@@ -4,7 +4,8 @@
 //! the file may be free. Each durable commit stores redb's allocator state in a table. This module reads that
 //! table after the commit and punches the longest free runs, one small hole at a time, until the next durable
 //! commit. Some free blocks are kept for upcoming writes, because allocating them again each time would cost
-//! the file system more.
+//! the file system more. Holes of 4 or 32 MiB stall other fsyncs for 50 to 186 ms, and punching only after a
+//! compaction's last deletion slows writes down for longer in total.
 //!
 //! A free block is referenced neither by this commit, nor by the previous one, nor by an open read
 //! transaction. But redb may reuse it, and does so even before its commit returns, in the cleanup after the
