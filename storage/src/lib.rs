@@ -29,24 +29,16 @@
 //!
 //! The `testing` feature adds the `testing` module, an in-memory disk with fault injection.
 //!
-//! # A write
+//! # Entry points
 //!
-//! 1. [`command::codec`] encodes a batch of proposals as one Raft entry, and [`wal::Wal`] makes it durable.
-//! 2. Once the entry is committed, [`store::Store::apply_batch`] runs its commands in memory. It updates the
-//!    index, adds the new records to the overlay, and emits outcomes and watch events.
-//! 3. Later, on another thread, [`store::Checkpointer::step`] writes those records to [`tables::Tables`] in
-//!    one transaction with the log position that they belong to. The log may be purged only up to a position
-//!    that is durable there.
+//! `docs/internals/storage-design.md` explains how these work together.
 //!
-//! # A read
-//!
-//! [`store::StoreReader::view`] takes a copy-on-write root of the index. A range read walks that root without
-//! a lock, and loads its records from the overlay or, if they were evicted, from the database.
-//!
-//! # Recovery
-//!
-//! [`store::Store::open`] rebuilds the index from the last durable checkpoint and verifies it against the
-//! checkpoint's hash. The caller then replays the log from [`store::Store::applied`].
+//! * [`command::codec`] encodes a batch of proposals as one Raft entry, and [`wal::Wal`] makes it durable.
+//! * [`store::Store::apply_batch`] runs the commands of a committed entry in memory.
+//! * [`store::Checkpointer::step`] later writes the new records to [`tables::Tables`], on another thread.
+//! * [`store::StoreReader::view`] returns a view for reads.
+//! * [`store::Store::open`] recovers from the last checkpoint. The caller then replays the log from
+//!   [`store::Store::applied`].
 //!
 //! # Errors
 //!
