@@ -6,8 +6,8 @@
 //! openraft type leaves the crate.
 //!
 //! A node runs as tasks on one current-thread tokio runtime, plus two threads that block on the disk: the log
-//! thread and the storage thread. Its callers may be on other threads. `docs/internals/tasks.md` lists them
-//! all.
+//! thread and the storage thread. Its callers may be on other threads. `ARCHITECTURE.md` lists the threads,
+//! and each task's module describes its inputs and its bounds.
 //!
 //! This crate is an internal part of Kelson. The interface that is meant for other programs is
 //! `kelson_server::embed`.

@@ -267,6 +267,7 @@ impl MemberChanges {
                     let _ = timeout(self.request_timeout, self.promote(id)).await;
                 }
             }
+            // Pause before checking again on a voter that has not caught up, or whose promotion has failed.
             tokio::time::sleep(self.election_timeout / 20).await;
         }
     }

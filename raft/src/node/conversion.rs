@@ -114,6 +114,7 @@ impl Conversion {
             let pause = backoff.record_failure(before, after, Instant::now().into_std());
             tracing::warn!(error, "retry-within" = ?pause, "cannot convert the database");
         }
+        // An attempt is expensive and no caller waits for it, so the backoff is checked only this often.
         tokio::time::sleep(Backoff::PAUSE_MIN).await;
         Some(())
     }

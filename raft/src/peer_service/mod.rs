@@ -110,6 +110,7 @@ impl PeerService {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a peer connection");
+                    // The socket stays readable, so retrying immediately would spin.
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 }
             }

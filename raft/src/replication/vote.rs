@@ -25,6 +25,8 @@ impl PeerClient {
         let response = self.request_vote(Kind::PreVote, request.clone()).await?;
         match self.network.precedence.repeat_at(sent_at) {
             Some(repeat_at) if response.vote_granted => {
+                // This pre-vote has crossed that of a member which goes first. Two candidates would split the
+                // vote, so let the other member's election proceed before asking again.
                 tokio::time::sleep_until(repeat_at).await;
                 self.request_vote(Kind::PreVote, request).await
             }

@@ -380,6 +380,7 @@ impl StateMachine {
         match self.backpressure.pause(unwritten) {
             Some(pause) => {
                 self.storage.step_now();
+                // The disk is the limit. Without these short pauses, all clients would wait for one long one.
                 tokio::time::sleep(pause).await;
             }
             None if unwritten <= UNWRITTEN_BYTES_MAX => return Ok(()),

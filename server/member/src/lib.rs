@@ -26,8 +26,8 @@
 //!
 //! The Raft node runs on the main thread's single-threaded Tokio runtime. Connections and their handlers run
 //! on worker threads with one such runtime each, or on the main thread if there are no workers. Reads of more
-//! than 1,000 keys and the encoding of large responses run on a blocking pool. `docs/internals/tasks.md`
-//! lists the long-running tasks.
+//! than 1,000 keys and the encoding of large responses run on a blocking pool. `ARCHITECTURE.md` lists the
+//! threads.
 //!
 //! Rejections (deterministic) and refusals (transient) reach the client as a [`rpc::errors::ClientError`]. A
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.

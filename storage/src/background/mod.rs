@@ -11,6 +11,9 @@
 //! | `progress` | How far a compaction has come, for those who wait for it |
 //! | `rewrite` | Runs a rewrite of the database between the other steps |
 //! | `backoff` | When a conversion that has failed is tried again |
+//!
+//! Writes wait while the storage thread is busy, so no step may take time in proportion to the size of the
+//! database. `docs/internals/storage-design.md` lists the exceptions.
 
 mod backoff;
 mod pacing;

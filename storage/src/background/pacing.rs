@@ -1,7 +1,9 @@
 //! Pacing of the storage thread: the pauses between its steps, and when checkpoints and index files are due.
 //!
 //! Background work competes with requests for the CPU, and with the WAL's fsyncs for the disk. The constants
-//! trade its progress against request latency.
+//! trade its progress against request latency. The pauses apply only while no caller waits for the work. A
+//! snapshot, a shutdown, an apply that waits for the database, `compact --physical` and `defrag` each run the
+//! work that they need at full speed.
 
 use std::time::{Duration, Instant};
 

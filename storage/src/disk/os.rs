@@ -325,6 +325,7 @@ impl DiskFile for RealFile {
             platform().write_back(&self.file, part.clone())?;
             let rest = began.elapsed().min(rests_left);
             rests_left -= rest;
+            // Leave the device to the WAL's fsyncs for as long as this part has occupied it.
             std::thread::sleep(rest);
         }
         Ok(())

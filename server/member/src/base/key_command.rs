@@ -119,6 +119,7 @@ fn collect(child: &mut Child, bytes_max: u64, limit: Duration) -> io::Result<Vec
             Some(status) if !status.success() => {
                 return Err(io::Error::other(format!("the command failed ({status})")));
             }
+            // The standard library cannot wait for a child with a deadline, so poll.
             None if output.limit() > 0 => std::thread::sleep(Duration::from_millis(5)),
             _ => return Ok(text),
         }

@@ -134,6 +134,7 @@ pub(super) async fn serve(listener: TcpListener, metrics: Arc<Metrics>) {
             connections.join_next().await;
         }
         let Ok((socket, _)) = listener.accept().await else {
+            // The socket stays readable, so retrying immediately would spin.
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };

@@ -44,6 +44,7 @@ where
         if !is_transient {
             return result;
         }
+        // Back off before sending the part again, so that an overloaded store can recover.
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
     send().await
