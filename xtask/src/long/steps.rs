@@ -339,7 +339,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "libraries",
-        help: "client libraries of Python, Node, Java and Rust under faults, compared with etcd (needs root, Go, pip and micromamba)",
+        help: "client libraries of Python, Node, Java and Rust under faults, compared with etcd (needs root, Go, pip, npm, a JDK, Maven and micromamba)",
         action: Action::Scenarios(Scenarios {
             tests: &["e2e/outages/test_libraries.py"],
             install: &["etcd", "libraries"],
