@@ -29,7 +29,7 @@ const PAGE_KEYS: usize = 10;
 /// The distance between the keys that are overwritten, for 1% of the rows.
 const OVERWRITE_STRIDE: usize = 100;
 
-/// One operation. `docs/internals/benchmarks.md` describes each.
+/// One operation. `docs/benchmarking.md` describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Load,
