@@ -6,12 +6,11 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from urllib.parse import urlsplit
 
 from e2e.lab.waiting import TimedOut, eventually
 
-Result = TypeVar("Result")
 Json = dict[str, Any]
 
 
@@ -75,7 +74,7 @@ class Endpoint:
         return text
 
 
-def retry(function: Callable[[], Result], seconds: float) -> Result:
+def retry[Result](function: Callable[[], Result], seconds: float) -> Result:
     """Calls a function until it raises no `CallError`, and raises the last one after `seconds`."""
     try:
         # The list makes every result true.

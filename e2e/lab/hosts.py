@@ -161,7 +161,7 @@ class Lab:
             host.power_off()
             host.save_journal()
 
-    def add_hosts(self, addresses: dict[str, str]) -> list["Host"]:
+    def add_hosts(self, addresses: dict[str, str]) -> list[Host]:
         """Installs and boots one host for each name, all at the same time. An address must be in 10.0.0.0/24."""
         hosts = [Host(self, name) for name in addresses]
         for host in hosts:
@@ -174,10 +174,10 @@ class Lab:
             host.wait_until_booted()
         return hosts
 
-    def add_host(self, name: str, address: str) -> "Host":
+    def add_host(self, name: str, address: str) -> Host:
         return self.add_hosts({name: address})[0]
 
-    def create_hosts(self, count: int) -> tuple["Host", list["Host"]]:
+    def create_hosts(self, count: int) -> tuple[Host, list[Host]]:
         """Returns a workstation that has `kelson`, and `count` hosts without it: m1 at 10.0.0.1, m2 at 10.0.0.2 and so on."""
         binary = self.share(kelson())
         addresses = {"workstation": WORKSTATION_ADDRESS} | {f"m{number}": f"10.0.0.{number}" for number in range(1, count + 1)}
@@ -371,7 +371,7 @@ class Host:
             self._close_shell()
             raise AssertionError(f"this script {'failed' if ready else 'hangs'} on {self.name}:\n{script}\n{text[-4000:]}")
 
-    def _open_shell(self) -> "subprocess.Popen[str]":
+    def _open_shell(self) -> subprocess.Popen[str]:
         self.wait_until_booted()
         if not self._shell or self._shell.poll() is not None or self._shell_boot_id != self.boot_id:
             self._close_shell()

@@ -57,7 +57,7 @@ class Identity:
         """The host and port of the client URL."""
         return self.client_url.partition("://")[2]
 
-    def flags(self, cluster: Sequence["Identity"]) -> list[str]:
+    def flags(self, cluster: Sequence[Identity]) -> list[str]:
         """Returns the flags that give a member this identity in `cluster`, which includes the member itself."""
         return [
             f"--name={self.name}",

@@ -2,9 +2,6 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # The timeout only ends a test that hangs, so it allows for a heavily loaded machine.
 DEFAULT_TIMEOUT_SECONDS = 300.0
@@ -14,7 +11,7 @@ class TimedOut(AssertionError):
     """A condition did not become true in time."""
 
 
-def eventually(
+def eventually[T](
     what: str,
     condition: Callable[[], T | None],
     timeout: float = DEFAULT_TIMEOUT_SECONDS,
