@@ -3,7 +3,7 @@
 import pytest
 
 from e2e.cluster.steps import APPLY, accepts, suggested_command
-from e2e.lab.hosts import Host
+from e2e.lab.hosts import Host, require_on_hosts
 from e2e.lab.site import Site, expect
 from e2e.lab.tools import require
 
@@ -72,33 +72,33 @@ def test_git_can_neither_hide_a_revert_nor_undo_a_revocation(lab):
     site.check(m1)
 
 
-def reads_members(site: Site, host: Host) -> bool:
+def is_accepted_as_peer(site: Site, host: Host) -> bool:
     """Returns whether the first member answers `host` on its peer port."""
     files = "--cacert /etc/kelson/peer-ca.crt --cert /etc/kelson/peer.crt --key /etc/kelson/peer.key"
-    return host.attempt(f"curl -sf -m 5 {files} https://{site.hosts[0].address}:2380/members")[0] == 0
+    return host.attempt(f"curl -s -m 20 {files} https://{site.hosts[0].address}:2380")[0] == 0
 
 
 @pytest.mark.release
 def test_a_removed_host_loses_its_access_without_a_restart_and_can_return(lab):
-    require("curl")
+    require_on_hosts("curl")
     site = Site(lab, 3, 3)
     m1, m2, m3 = site.hosts
     site.run(f"{APPLY}; cp -R . ~/old")
     site.put("first")
     m3.run("systemctl stop kelson; rm -r /var/lib/kelson/member")
     site.run("kelson cluster replace . m3 --yes")
-    assert reads_members(site, m3)
+    assert is_accepted_as_peer(site, m3)
     pids = site.pids()[:2]
     m3.power_off()
     expect("Revoke the former peer certificate of m3", site.run("kelson cluster remove . m3 --yes"))
     assert site.pids() == pids
     m3.boot()
-    assert not reads_members(site, m3) and reads_members(site, m2)
+    assert not is_accepted_as_peer(site, m3) and is_accepted_as_peer(site, m2)
     # Two members that did not learn of their removal could form a second cluster.
     m3.run("timeout 60 sh -c 'until [ -e /var/lib/kelson/member/removed ]; do sleep 0.2; done'")
     site.run("kelson cluster add . m3=10.0.0.3 --yes")
     site.check(m1, m2, m3)
-    assert reads_members(site, m3)
+    assert is_accepted_as_peer(site, m3)
 
 
 @pytest.mark.release

@@ -24,6 +24,7 @@ import shlex
 import shutil
 import subprocess
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
@@ -354,15 +355,13 @@ class Host:
             (self.root / ".lab/script").write_text(script)
             print(wrapper.format(". /.lab/script < /dev/null >> /.lab/output 2>&1"), file=shell.stdin, flush=True)
             # A background job can keep the pipe open after the shell has failed, so this also waits for the shell's exit.
-            exit_notice = os.pidfd_open(shell.pid)
-            try:
-                waiting = select.poll()
-                for descriptor in (shell.stdout.fileno(), exit_notice):
-                    waiting.register(descriptor, select.POLLIN)
-                ready = dict(waiting.poll(COMMAND_TIMEOUT_SECONDS * 1000))
-            finally:
-                os.close(exit_notice)
-            status = shell.stdout.readline() if shell.stdout.fileno() in ready else ""
+            answer = select.poll()
+            answer.register(shell.stdout, select.POLLIN)
+            deadline = time.monotonic() + COMMAND_TIMEOUT_SECONDS
+            while not answer.poll(100) and shell.poll() is None and time.monotonic() < deadline:
+                pass
+            status = shell.stdout.readline() if answer.poll(0) else ""
+            ready = answer.poll(0) or shell.poll() is not None
             text = output.read_text(errors="replace")
             if status:
                 return int(status), text

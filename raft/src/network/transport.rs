@@ -47,7 +47,7 @@ pub trait Listener: Send + 'static {
     fn verifies_certificates(&self) -> bool {
         false
     }
-    /// Sets what happens to a connection whose certificate is valid but revoked. [`Self::accept`] never returns
-    /// such a connection.
+    /// Sets what happens to a connection whose certificate is valid but revoked. [`Self::accept`] never
+    /// returns such a connection.
     fn on_revoked(&mut self, _handler: RevokedHandler) {}
 }

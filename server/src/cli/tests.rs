@@ -190,7 +190,7 @@ fn every_tool_that_takes_keys_reads_the_members_variables() {
             .any(|flag| flag.name == "encryption-key-file")
     };
     let tools: Vec<_> = all(&KELSON).into_iter().filter(takes_keys).collect();
-    assert_eq!(tools.len(), 11);
+    assert_eq!(tools.len(), 12);
     for Command { name, .. } in tools {
         let line = format!("{name}{}", if name.starts_with("snapshot") { " f" } else { "" });
         assert_eq!(

@@ -105,14 +105,26 @@ async fn a_database_alone_is_restored_and_exported_unless_it_is_corrupt() {
     shell(scratch, "cp -a source0 lost; rm -r lost/member/wal");
     let history = run(&kelson(), scratch, "snapshot history s.db").unwrap();
     for (path, warns) in [("db", true), ("bare", true), ("lost", true), ("source0", false)] {
-        let (output, changes) = export(scratch, &format!("--data-dir {path}")).unwrap();
+        let mut copy = cluster::<1>(scratch, &format!("from-{path}"));
+        let mut source = path.to_owned();
+        if warns && path != "db" {
+            let errors = [
+                export(scratch, &format!("--data-dir {path}")).unwrap_err(),
+                copy[0].restore(&kelson(), path).unwrap_err(),
+            ];
+            assert!(
+                errors.iter().all(|error| error.contains("--allow-stale")),
+                "{errors:?}"
+            );
+            source += " --allow-stale";
+        }
+        let (output, changes) = export(scratch, &format!("--data-dir {source}")).unwrap();
         assert_eq!(
             (output.contains(INCOMPLETE), &changes),
             (warns, &history),
             "{output}"
         );
-        let mut copy = cluster::<1>(scratch, &format!("from-{path}"));
-        let output = copy[0].restore_unchanged(&kelson(), path).unwrap();
+        let output = copy[0].restore_unchanged(&kelson(), &source).unwrap();
         let missing = format!("writes after revision {} may be missing", expected.revision);
         assert_eq!(output.contains(&missing), warns, "{output}");
         start_all(&mut copy, &kelson(), &[]).await;
@@ -165,14 +177,19 @@ async fn a_corrupt_log_is_used_up_to_the_corruption() {
         )
     };
     assert_eq!(exported("--data-dir m0 --wal-dir wal"), (3, false));
-    assert_eq!(exported("--data-dir m0"), (0, true));
+    assert_eq!(exported("--data-dir m0 --allow-stale"), (0, true));
 
     corrupt(&scratch.join("wal/0000000000000001.wal"), b"needle");
     let before = [tree(&member.data_dir), tree(&scratch.join("wal"))];
-    assert_eq!(exported("--data-dir m0 --wal-dir wal"), (1, true));
+    assert_eq!(exported("--data-dir m0 --wal-dir wal --allow-stale"), (1, true));
+    assert!(
+        export(scratch, "--data-dir m0 --wal-dir wal")
+            .unwrap_err()
+            .contains("--allow-stale")
+    );
     let mut copy = cluster::<1>(scratch, "copy");
     let output = copy[0]
-        .restore_unchanged(&kelson(), "m0 --from-wal-dir wal")
+        .restore_unchanged(&kelson(), "m0 --from-wal-dir wal --allow-stale")
         .unwrap();
     assert!(
         output.contains("0000000000000001.wal is damaged at byte"),
@@ -186,5 +203,5 @@ async fn a_corrupt_log_is_used_up_to_the_corruption() {
     let foreign = export(scratch, "--data-dir m0 --wal-dir copy0/member/wal").unwrap_err();
     assert!(foreign.contains("does not belong"), "{foreign}");
     shell(scratch, "rm m0/member/identity");
-    assert_eq!(exported("--data-dir m0 --wal-dir wal"), (1, true));
+    assert_eq!(exported("--data-dir m0 --wal-dir wal --allow-stale"), (1, true));
 }

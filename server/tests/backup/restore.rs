@@ -54,9 +54,12 @@ async fn a_restored_cluster_serves_the_same_and_gives_it_to_a_learner() {
     start_all(&mut copy, &kelson(), &[]).await;
     assert_eq!(state(&copy[0]).await, state(&members[0]).await);
 
-    // A snapshot needs no quorum.
     members[1..].iter_mut().for_each(Member::kill);
-    save(&members[0], "alone.db").await;
+    let rescue = format!(
+        "snapshot save alone.db --allow-stale --endpoints {}",
+        members[0].client_url
+    );
+    run(&kelson(), scratch.path(), &rescue).unwrap();
 }
 
 #[tokio::test]

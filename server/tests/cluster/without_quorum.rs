@@ -100,7 +100,8 @@ async fn it_serves_its_own_data_and_is_ready_only_with_a_quorum() {
         .await;
     assert_eq!(members.unwrap().into_inner().members.len(), MEMBERS);
     let snapshot = client.maintenance().snapshot(pb::SnapshotRequest {}).await;
-    assert!(snapshot.unwrap().into_inner().message().await.unwrap().is_some());
+    let refusal = snapshot.unwrap().into_inner().message().await.unwrap_err();
+    assert!(refusal.message().contains("--allow-stale"), "{refusal}");
     let endpoint = &cluster.endpoints()[0];
     for (path, code) in [("livez", 200), ("readyz", 503), ("status", 200)] {
         assert_eq!(ask(endpoint, "GET", path, "").await.0, code, "{path}");

@@ -89,7 +89,7 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
         (&["promote"], "(did you mean member promote?)"),
         (&["egt"], "(did you mean get?)"),
         (&["snapshot", "store"], "(did you mean save?)"),
-        (&["archive", "undelete"], "(did you mean put-back?)"),
+        (&["archive", "undelete"], "(did you mean undo?)"),
         (&["cluster", "move"], "unknown command \"move\"; see"),
         (&["certs", "unrevoke"], "unknown command \"unrevoke\"; see"),
         (&["stray"], "unknown command \"stray\"; see"),

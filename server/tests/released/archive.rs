@@ -101,10 +101,19 @@ async fn the_first_archive_is_read_and_its_member_opens_whole() {
 
 #[test]
 fn the_first_tail_is_read() {
-    let fixtures = Fixtures::unpack_from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/tail/archive.tar.gz"));
+    let fixtures = Fixtures::unpack_from(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/released/tail/archive.tar.gz"
+    ));
     let url = format!("file://{}", fixtures.path("archive").display());
-    let output = command(KELSON).args(["archive", "history", &url]).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stdout).contains("only-in-the-tail"), "{output:?}");
+    let output = command(KELSON)
+        .args(["archive", "history", &url])
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("only-in-the-tail"),
+        "{output:?}"
+    );
 }
 
 #[tokio::test]

@@ -380,7 +380,8 @@ impl Cluster {
     }
 
     fn deliver(&mut self, machine: usize) -> anyhow::Result<()> {
-        // The record comes first. After an interruption, the files would otherwise look edited on the machine.
+        // The record comes first. After an interruption, the files would otherwise look edited on the
+        // machine.
         self.deployments.note_delivery(&self.sites[machine]);
         self.save_deployments();
         let delivery = self.sites[machine].delivery();

@@ -1,4 +1,5 @@
-//! Reads the files of a systemd unit, for the settings that `systemctl show` does not print as they are written.
+//! Reads the files of a systemd unit, for the settings that `systemctl show` does not print as they are
+//! written.
 
 use std::fs;
 use std::path::{Path, PathBuf};

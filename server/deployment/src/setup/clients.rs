@@ -201,7 +201,8 @@ impl Issued {
             .collect()
     }
 
-    /// Returns the Unix time at which the certificate with the hexadecimal `serial` expires, if that is known.
+    /// Returns the Unix time at which the certificate with the hexadecimal `serial` expires, if that is
+    /// known.
     pub(crate) fn expiry_of(&self, serial: &str) -> Option<i64> {
         let entry = self
             .certificates

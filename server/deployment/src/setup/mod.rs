@@ -6,11 +6,11 @@
 //!
 //! `names.rs` checks what the user types, `authority.rs` issues certificates, and `environment.rs` writes
 //! settings. `env_file.rs` reads and edits a `kelson.env`, and `cluster_env.rs` does so for `cluster.env`.
-//! `members.rs` changes which members the directory has, `revocation.rs` revokes a client, `peer_list.rs` a member, and `rotation/`
-//! replaces the CAs. `trust_log.rs` records such changes, `contradictions.rs` checks the files against that
-//! record, and `pull/` merges the files of the machines into
-//! the directory. `settings.rs` reads a member's settings from all of their sources. `directory.rs` applies
-//! all changes of a command or none, and never loses a key.
+//! `members.rs` changes which members the directory has, `revocation.rs` revokes a client, `peer_list.rs` a
+//! member, and `rotation/` replaces the CAs. `trust_log.rs` records such changes, `contradictions.rs` checks
+//! the files against that record, and `pull/` merges the files of the machines into the directory.
+//! `settings.rs` reads a member's settings from all of their sources. `directory.rs` applies all changes of a
+//! command or none, and never loses a key.
 
 mod archive;
 mod authority;

@@ -1,9 +1,9 @@
 //! Holds back a rolling update that would stop a member which the quorum needs.
 //!
-//! The StatefulSet controller replaces pods from the highest ordinal down, and waits only for those that it
-//! has replaced. With `podManagementPolicy: Parallel` it ignores unready pods below them, and it never
-//! consults a disruption budget. Source: `updateStatefulSet` in Kubernetes'
-//! `pkg/controller/statefulset/stateful_set_control.go`.
+//! Unless its feature gate `MaxUnavailableStatefulSet` is on, the StatefulSet controller replaces pods from
+//! the highest ordinal down, and waits only for those that it has replaced. With
+//! `podManagementPolicy: Parallel` it ignores unready pods below them, and it never consults a disruption
+//! budget. Source: `updateStatefulSet` in Kubernetes' `pkg/controller/statefulset/stateful_set_control.go`.
 
 use std::time::Duration;
 

@@ -7,7 +7,6 @@
 
 pub mod file;
 pub(crate) mod freshness;
-pub(crate) mod plaintext;
 pub(crate) mod schedule;
 pub(crate) mod space;
 pub(crate) mod stream;

@@ -3,6 +3,9 @@
 //! Logs and metrics get ASCII. What is shown to a person also keeps the printable characters of other
 //! scripts.
 
+use unicode_properties::GeneralCategoryGroup::{Other, Separator};
+use unicode_properties::UnicodeGeneralCategory;
+
 use crate::base::escape::{from_hex, push_hex_escapes};
 
 /// Most bytes that [`bounded`] shows.
@@ -36,9 +39,7 @@ pub fn bounded(bytes: impl AsRef<[u8]>) -> String {
 pub fn is_printable(character: char) -> bool {
     match character.is_ascii() {
         true => !character.is_ascii_control(),
-        // The standard library offers its table only this way. It escapes a combining mark at the start of a
-        // text.
-        false => format!("a{character}").escape_debug().nth(1) == Some(character),
+        false => !matches!(character.general_category_group(), Other | Separator),
     }
 }
 

@@ -20,6 +20,7 @@ pub mod fail_points;
 pub mod gather;
 mod host;
 pub mod listeners;
+mod plaintext_backups;
 mod plan;
 mod prepare;
 mod publish;
@@ -53,7 +54,6 @@ use crate::api::services::prefix_quota::PrefixQuotas;
 use crate::api::services::{Limits, ServiceContext, failover, near_quota, quota};
 use crate::api::traces::Tracer;
 use crate::archive::member::{ArchiveThread, Options};
-use crate::backup::plaintext;
 use crate::backup::schedule::Schedule;
 use crate::backup::space::own_directories;
 use crate::base::encryption::KeySource;
@@ -115,14 +115,14 @@ pub type Exit = Result<(), String>;
 /// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
 pub async fn run_in(mut host: Host, config: Config) -> Exit {
     log_configuration(&config);
-    if let Err(cause) = plaintext::refuse_new_destination(&config).await {
+    if let Err(cause) = plaintext_backups::refuse_new_destination(&config).await {
         return failed(&ServerError::Start(cause));
     }
     let (mut found, mut may_discard) = (None, true);
     loop {
         let ending = match Server::start(&config, &mut host, found.take(), may_discard).await {
             Ok(Startup::Serving(server)) => {
-                plaintext::note_destination(&config).await;
+                plaintext_backups::note_destination(&config).await;
                 server.serve(&config, &mut host).await
             }
             Ok(Startup::Ended(ending)) => ending,
@@ -370,7 +370,7 @@ impl Server {
         }
         self.spawn_until_drained(crate::api::services::auth::maintain_tokens(context.clone()));
         let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
-        let is_plaintext = plaintext::is_unintended(config);
+        let is_plaintext = plaintext_backups::is_unintended(config);
         (metrics.is_plaintext).store(is_plaintext, std::sync::atomic::Ordering::Relaxed);
         if let Some(backups) = Schedule::new(config, self.node.clone(), metrics, faults) {
             self.spawn_until_drained(backups.run());

@@ -54,7 +54,8 @@ async fn an_accepted_gap_hides_no_other() {
     }
     members[0].stop().await;
     let segments = archive.files("/log/");
-    fs::remove_file(&segments[1]).unwrap();
+    // The first segments belong to the base.
+    fs::remove_file(&segments[segments.len() - 5]).unwrap();
     let output = archive
         .kelson()
         .args(["archive", "verify", &archive.url])
@@ -65,6 +66,6 @@ async fn an_accepted_gap_hides_no_other() {
     let (_, rest) = advice.split_once("accept it with ").expect(&advice);
     let verify = format!("verify {}", rest.lines().next().unwrap());
     archive.run(&verify).unwrap();
-    fs::remove_file(&segments[3]).unwrap();
+    fs::remove_file(&segments[segments.len() - 3]).unwrap();
     archive.run(&verify).unwrap_err();
 }

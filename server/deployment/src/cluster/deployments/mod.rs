@@ -131,7 +131,16 @@ impl Deployments {
     /// Records that the machine at `index` is about to get its previous files back. The other members' new
     /// values of the same items count as failed too, because the run ends before it tries them.
     pub(super) fn note_rollback<R: ReadsFacts>(&mut self, sites: &[Site<R>], index: usize) {
-        for (item, value) in self.pending(&sites[index]) {
+        // A value that other members run with is to blame only if the delivery had no untried one.
+        let is_untried = |(item, value): &(Item, Value)| {
+            !self
+                .record
+                .standing(&sites[index].wanted.name, item, value)
+                .is_current
+        };
+        let (untried, proven): (Vec<_>, Vec<_>) =
+            self.pending(&sites[index]).into_iter().partition(is_untried);
+        for (item, value) in if untried.is_empty() { proven } else { untried } {
             self.record
                 .push(Mark::Failed, &sites[index].wanted.name, &item, &value);
             for site in sites.iter().filter(|site| is_applied(site)) {

@@ -26,7 +26,8 @@ use kelson_member::base::key_text::bounded;
 pub(crate) const FORCE: &str = "ETCD_FORCE_NEW_CLUSTER";
 
 /// Returns the member for a machine that has the settings of `wanted` from an earlier run. Its files are
-/// those that the machine should get or has already. `named_variables` are delivered beyond `scope`, and `held_files` are not restored.
+/// those that the machine should get or has already. `named_variables` are delivered beyond `scope`, and
+/// `held_files` are not restored.
 pub(super) fn of(
     wanted: &DesiredMember,
     facts: &Facts,

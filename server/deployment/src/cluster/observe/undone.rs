@@ -128,7 +128,8 @@ impl Comparison<'_> {
     }
 }
 
-/// Returns the `--set` flag with the value of `variable` in `wanted`, or with `VALUE` if that may be a secret.
+/// Returns the `--set` flag with the value of `variable` in `wanted`, or with `VALUE` if that may be a
+/// secret.
 pub(crate) fn reverting_flag(wanted: &DesiredMember, variable: &str) -> String {
     let value = wanted.variables.get(variable);
     let value = value.map_or(

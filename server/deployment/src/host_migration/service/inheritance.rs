@@ -88,8 +88,8 @@ pub(super) fn drop_in(name: &str, text: &str, directories: &[&Path]) -> String {
     let predecessors: Vec<_> = predecessors.filter(|unit| *unit != "kelson.service").collect();
     for (setting, value) in &settings {
         let words = value.split_whitespace();
-        // A unit that etcd starts and waits for may put its keys in place. Once etcd is disabled, nothing else
-        // would start that unit. It is only wanted, so that its restart does not stop the member.
+        // A unit that etcd starts and waits for may put its keys in place. Once etcd is disabled, nothing
+        // else would start that unit. It is only wanted, so that its restart does not stop the member.
         if ["Requires", "Wants", "BindsTo"].contains(&setting.as_str()) {
             for unit in words
                 .clone()

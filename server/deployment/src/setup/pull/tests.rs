@@ -134,6 +134,7 @@ fn a_current_directory_stays_as_it_is() {
 fn an_old_copy_gets_every_change_although_one_machine_has_missed_them_and_another_is_lost() {
     let current = Copy::new();
     let old = current.duplicate();
+    fs::remove_file(old.path().join("archive.key")).unwrap();
     let machine_that_was_off = current.machine(2);
     let app = current.read("app.crt");
     current.set("ETCD_LOG_LEVEL", "warn");

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::catalog::{Catalog, Entry};
-pub(super) use self::directory::is_plaintext_backup;
+pub(crate) use self::directory::is_plaintext_backup;
 use self::directory::{Backup, Directory};
 use super::file::SnapshotFile;
 use super::freshness::Freshness;

@@ -1,5 +1,5 @@
-//! [`RevocationCheck`]: applies `--peer-crl-file` to a peer after its handshake, as etcd does. A handshake that
-//! failed could not tell a revoked member of its removal.
+//! [`RevocationCheck`]: applies `--peer-crl-file` to a peer after its handshake, as etcd does. A handshake
+//! that failed could not tell a revoked member of its removal.
 
 use std::io;
 

@@ -10,6 +10,7 @@ use crate::setup::env_file;
 fn a_recreated_member_keeps_only_the_files_that_another_tool_has_renewed() {
     let managed = member();
     let mut pulled = managed.clone();
+    pulled.files.remove("peer-ca.crl");
     for file in ["server.crt", "peer.crt", "peer-ca.crt", "client-ca.crt"] {
         pulled.files.insert(file.to_owned(), foreign_certificate(-100));
     }

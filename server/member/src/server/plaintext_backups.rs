@@ -10,10 +10,10 @@ use std::time::Duration;
 use kelson_raft::offline::has_records;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 
-use super::schedule::is_plaintext_backup;
 use crate::archive::check::{has_plaintext, plaintext_refusal};
 use crate::archive::client::User;
 use crate::archive::object_bucket::ObjectBucket;
+use crate::backup::schedule::is_plaintext_backup;
 use crate::base::blocking::spawn_blocking;
 use crate::base::encryption::KeySource;
 use crate::config::Config;
@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Whether the member encrypts its data, has backups, and would write them in plaintext without being asked
 /// to.
-pub(crate) fn is_unintended(config: &Config) -> bool {
+pub(super) fn is_unintended(config: &Config) -> bool {
     let archive = &config.archive;
     config.storage.keys != KeySource::None
         && (archive.location.is_some() || config.auto_backup.is_some())
@@ -34,7 +34,7 @@ pub(crate) fn is_unintended(config: &Config) -> bool {
 }
 
 /// Fails if the member is known to begin such backups in a new destination.
-pub(crate) async fn refuse_new_destination(config: &Config) -> Result<(), String> {
+pub(super) async fn refuse_new_destination(config: &Config) -> Result<(), String> {
     if !is_unintended(config) {
         return Ok(());
     }
@@ -73,9 +73,9 @@ fn plaintext_directory(config: &Config) -> &[u8] {
     schedule.map_or(&[], |schedule| schedule.directory.as_os_str().as_encoded_bytes())
 }
 
-/// Records where an encrypted member that serves has its plaintext schedule. A directory that is emptied, such
-/// as a temporary volume, would otherwise look new at the next start.
-pub(crate) async fn note_destination(config: &Config) {
+/// Records where an encrypted member that serves has its plaintext schedule. A directory that is emptied,
+/// such as a temporary volume, would otherwise look new at the next start.
+pub(super) async fn note_destination(config: &Config) {
     if config.storage.keys != KeySource::None {
         let path = config.data_dir.join("member").join(data_dir::PLAINTEXT_BACKUPS);
         let directory = plaintext_directory(config).to_owned();
