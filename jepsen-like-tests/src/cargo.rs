@@ -31,12 +31,12 @@ pub fn command() -> Command {
 ///
 /// If the build fails.
 pub fn server_binary() -> Result<PathBuf> {
-    // TARGET/optimized/deps/process-1234
+    // TARGET/optimized/build/PACKAGE/HASH/out/process-HASH
     let here = std::env::current_exe()?;
     let directory = here
         .ancestors()
-        .nth(2)
-        .context("a test binary is two levels down")?;
+        .nth(5)
+        .context("a test binary is five levels down")?;
     match std::env::var_os("KELSON_BIN") {
         Some(binary) if binary.is_empty() => {}
         Some(binary) => return Ok(binary.into()),

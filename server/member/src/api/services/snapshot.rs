@@ -79,7 +79,9 @@ fn client_error(error: SnapshotError) -> ClientError {
         SnapshotError::NoSpace(_) => {
             ClientError::other(Code::ResourceExhausted, format!("etcdserver: {error}"))
         }
-        SnapshotError::Unavailable | SnapshotError::Behind | SnapshotError::Stale => {
+        // etcd's Go client repeats a snapshot forever after `Unavailable`, so a backup job would hang.
+        SnapshotError::Stale => ClientError::other(Code::FailedPrecondition, format!("etcdserver: {error}")),
+        SnapshotError::Unavailable | SnapshotError::Behind => {
             ClientError::other(Code::Unavailable, format!("etcdserver: {error}"))
         }
     }
