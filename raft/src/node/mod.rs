@@ -5,7 +5,8 @@
 //! comparison (`consistency.rs`), the contact with every peer (`gossip.rs`, `contact.rs`,
 //! `delivery_probe.rs`, `roll_call.rs`, `test_dial.rs`), the effects of applied membership changes
 //! (`roster.rs`), a joiner's progress reports (`catch_up.rs`), the
-//! free space (`space.rs`), and the choice of the session in command ids (`session.rs`).
+//! free space (`space.rs`), and the choice of the session in command ids (`session.rs`). `peers.rs`
+//! gives the server one view of the other members.
 
 mod catch_up;
 mod consistency;
@@ -16,6 +17,7 @@ mod delivery_probe;
 mod gossip;
 mod leases;
 mod missing_files;
+mod peers;
 mod purge;
 pub(crate) mod recovery;
 mod relay;
@@ -67,6 +69,7 @@ use crate::state_machine::storage_thread::StorageThread;
 use crate::stopwatch::Stopwatch;
 
 pub use self::conversion::StorageStatus;
+pub use self::peers::{MemberView, PeerView, Reach};
 pub use crate::forward::ability::{Inability, InabilityCause};
 pub use crate::leader::service::LeaderService;
 pub use crate::network::bulletin::Bulletin;

@@ -59,7 +59,7 @@ pub(crate) struct Roster {
     pub(crate) connected: BTreeSet<u64>,
 }
 
-pub(super) fn quorum(voters: usize) -> usize {
+pub(crate) fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 

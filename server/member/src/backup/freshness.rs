@@ -70,7 +70,7 @@ async fn give_up(node: &Node) -> Result<Freshness, SnapshotError> {
         };
         let is_late = began.elapsed() >= wait_max;
         // A member that reaches a quorum is about to have a leader, so it waits for the full time.
-        if leaderless >= leaderless_min && (is_late || !reaches_quorum(node)) {
+        if leaderless >= leaderless_min && (is_late || !node.peer_view().reach().has_quorum()) {
             return Ok(Freshness::Stale);
         }
         if is_late {
@@ -90,14 +90,4 @@ fn has_leader(node: &Node) -> bool {
         leader if leader == node.id() => node.missing_file().is_none(),
         _ => true,
     }
-}
-
-/// Whether `node` is connected to a majority of the voters, counting itself.
-fn reaches_quorum(node: &Node) -> bool {
-    let mut voters = node.members();
-    voters.retain(|member| !member.is_learner);
-    let reached = voters
-        .iter()
-        .filter(|voter| voter.id == node.id() || node.is_connected_to(voter.id));
-    2 * reached.count() > voters.len()
 }

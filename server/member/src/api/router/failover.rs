@@ -164,13 +164,9 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
 /// the cause of `state` began.
 fn has_voter_just_ended(node: &Node, state: Inability) -> bool {
     let is_recent = |at: Instant| at + REPORT_INTERVAL + 2 * node.election_timeout() > state.since;
-    node.members().iter().any(|member| {
-        !member.is_learner
-            && !node.is_connected_to(member.id)
-            && node
-                .peer_status(member.id)
-                .is_some_and(|status| is_recent(status.at))
-    })
+    let view = node.peer_view();
+    let mut unreached = view.voters().filter(|voter| !voter.is_connected);
+    unreached.any(|voter| voter.status.as_ref().is_some_and(|status| is_recent(status.at)))
 }
 
 #[cfg(test)]

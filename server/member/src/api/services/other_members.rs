@@ -34,21 +34,21 @@ pub(crate) fn may_serve_instead(node: &Node, state: Inability) -> bool {
 pub(crate) fn others_lack_quorum(node: &Node, state: Inability) -> bool {
     // The reports of a peer that this very fault has silenced can end this long before the member notices it.
     let margin = REPORT_INTERVAL + SILENCE_ELECTION_TIMEOUTS * node.election_timeout();
-    let mut voters = node.members();
-    voters.retain(|member| !member.is_learner);
-    let peers = voters.iter().map(|voter| voter.id).filter(|id| *id != node.id());
+    let view = node.peer_view();
+    let peers = view.voters().filter(|voter| !voter.is_self);
     // Right after a start, a peer may not have reported yet.
-    let (heard, silent): (Vec<u64>, Vec<u64>) = peers
-        .partition(|peer| (node.peer_status(*peer)).is_none_or(|status| status.at + margin > state.since));
-    let statuses = || heard.iter().filter_map(|peer| node.peer_status(*peer));
+    let (heard, silent): (Vec<_>, Vec<_>) =
+        peers.partition(|peer| (peer.status.as_ref()).is_none_or(|status| status.at + margin > state.since));
+    let statuses = || heard.iter().filter_map(|peer| peer.status.as_ref());
     // A silent voter that another one still reached had only lost its link to this member.
-    let is_silent_for_all = !statuses().any(|status| status.links.iter().any(|peer| silent.contains(peer)));
+    let is_silent_for_all =
+        !statuses().any(|status| silent.iter().any(|peer| status.links.contains(&peer.record.id)));
     // A refused dial shows that this member is not cut off. A peer that has restarted needs an election yet.
     let is_current = state.since.elapsed() < EVIDENCE_AGE_MAX
         || statuses().any(|status| status.is_stopped)
         || reaches_quorum_until(node).is_some_and(|until| until > Instant::now());
     // With fewer peers this member had no quorum before, so it knows nothing about the others.
-    let was_needed = heard.len() == voters.len() / 2;
+    let was_needed = heard.len() + 1 == view.reach().quorum();
     state.cause == InabilityCause::NoLeader && was_needed && is_silent_for_all && is_current
 }
 
@@ -60,16 +60,6 @@ pub(crate) fn reaches_quorum_until(node: &Node) -> Option<Instant> {
     if node.health(node.id())?.stall.is_some() {
         return None;
     }
-    let mut voters = node.members();
-    voters.retain(|member| !member.is_learner);
-    let mut reported: Vec<_> = voters
-        .iter()
-        .map(|voter| match voter.id == node.id() {
-            true => Some(Instant::now()),
-            false => node.peer_status(voter.id).map(|status| status.at),
-        })
-        .collect();
-    reported.sort_unstable();
-    let by_quorum = (*reported.iter().rev().nth(voters.len() / 2)?)?;
+    let by_quorum = node.peer_view().quorum_reported_at(Instant::now())?;
     Some(by_quorum + REPORT_INTERVAL + node.election_timeout() / 2)
 }
