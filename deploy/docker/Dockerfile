@@ -8,6 +8,7 @@ RUN apk add --no-cache build-base linux-headers
 WORKDIR /src
 COPY . .
 ARG KELSON_COMMIT
+ARG KELSON_MANUAL_URL
 # The default data directory is relative, so a volume at /var/lib/etcd or /var/lib/kelson must hold the working
 # directory.
 RUN cargo build --locked --profile packaged --bin kelson \

@@ -1,5 +1,5 @@
 //! Records the commit that is being built as `KELSON_COMMIT`, and the kind of build as `KELSON_BUILD`, for
-//! `kelson version`.
+//! `kelson version`. It also checks the manual's address in `KELSON_MANUAL_URL`.
 //!
 //! Only a release build asks git. In the other profiles, each commit would recompile the server and all of
 //! its tests.
@@ -31,6 +31,22 @@ fn main() {
         "cargo:rustc-env=KELSON_COMMIT={}",
         commit.as_deref().unwrap_or("unknown")
     );
+    println!("cargo:rustc-env=KELSON_MANUAL_URL={}", manual_url());
+}
+
+/// The URL of the directory that holds `docs/`, with a slash at its end; empty if the build is given none.
+fn manual_url() -> String {
+    println!("cargo:rerun-if-env-changed=KELSON_MANUAL_URL");
+    let url = env::var("KELSON_MANUAL_URL").unwrap_or_default();
+    if url.is_empty() {
+        return url;
+    }
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/@%+".contains(&byte);
+    assert!(
+        (url.starts_with("https://") || url.starts_with("http://")) && url.bytes().all(is_plain),
+        "KELSON_MANUAL_URL must be an http or https URL without a query or a fragment"
+    );
+    format!("{}/", url.trim_end_matches('/'))
 }
 
 /// The commit that `cargo package` has recorded in the crate's archive.

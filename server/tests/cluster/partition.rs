@@ -13,6 +13,7 @@ use crate::cluster::members::Members;
 use crate::cluster::netns;
 use crate::cluster::settings::{MEMBERS, kelson};
 use crate::cluster::verdict::judge;
+use crate::daemon::status::browser::Browser;
 
 /// How long the link stays dead: several election timeouts, and longer than a client's request may take.
 const CUT_FOR: Duration = Duration::from_secs(9);
@@ -145,4 +146,39 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
     eventually("the withdrawal", async || !is_queued("busy").await).await;
     cluster.client(follower).put("after", "both withdrawals").await;
     assert!(is_queued("taken").await);
+}
+
+#[tokio::test]
+async fn the_page_of_a_cut_off_member_shows_that_it_has_no_quorum_and_advises_no_recovery() {
+    let Some((_only, networks)) = netns::exclusive().await else {
+        return;
+    };
+    let cluster = Members::start_apart(&kelson(), networks).await;
+    let (host, _) = cluster.endpoint(0).split_once(':').expect("a host and a port");
+    let Some(mut browser) = Browser::start_for(host).await else {
+        return;
+    };
+    browser
+        .open(&format!("http://{}/status", cluster.endpoint(0)))
+        .await;
+    browser.wait_until_healthy().await;
+
+    cluster.networks().cut(0);
+    let first = "#health .banner.critical:first-child";
+    browser
+        .wait_for(first, "No quorum: this member reaches only 1 of 3 voters.")
+        .await;
+    browser.wait_for(first, "may be serving").await;
+    browser.assert_not_healthy().await;
+    let advises_recovery = "/lost-quorum|force-new-cluster/.test(document.body.innerText)";
+    assert_eq!(browser.evaluate(advises_recovery).await, false);
+    browser.screenshot("partitioned").await;
+    eventually("a write of the others", async || {
+        cluster.client(1).put_request(put("k", "v")).await.is_ok()
+    })
+    .await;
+
+    cluster.networks().heal(0);
+    browser.wait_until_healthy().await;
+    browser.close().await;
 }

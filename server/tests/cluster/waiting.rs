@@ -52,6 +52,8 @@ async fn probes_say_why_a_member_waits_and_other_requests_are_held() {
         ("/health?serializable=true", 200),
         ("/metrics", 200),
         ("/readyz", 503),
+        ("/status", 200),
+        ("/status/other", 404),
         ("/status/json", 503),
     ] {
         assert_eq!(get(&*endpoint, path).await.0, status, "{path}");

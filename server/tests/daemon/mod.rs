@@ -38,7 +38,7 @@ mod setup;
 mod sockets;
 #[cfg(target_os = "linux")]
 mod stalled_log;
-mod status;
+pub mod status;
 #[cfg(target_os = "linux")]
 mod terminal;
 mod traces;

@@ -1,16 +1,20 @@
 //! What depends on no other part of the server: sockets, threads and descriptors, keys and secrets, the
-//! versions, the wall clock, the kinds of problem, and the differences between operating systems.
+//! versions, the wall clock, the kinds of problem and their remedies, and the differences between operating
+//! systems.
 
 pub mod blocking;
 pub(crate) mod calendar;
 pub mod clock;
 pub mod descriptors;
+pub mod dial_cause;
+pub mod elections;
 pub mod encryption;
 pub mod envelope;
 pub mod escape;
 mod key_command;
 pub mod key_text;
 pub mod list;
+pub mod manual;
 pub mod pem;
 pub mod platform;
 pub mod problem_kind;

@@ -95,6 +95,13 @@ async fn a_listener_without_keys_names_them_only_to_a_client_with_credentials() 
         .await
         .unwrap();
     put(&grpc, b"/invitations/7f3a91", Vec::new()).await;
+    Client::from(grpc.clone()).get("/invitations/7f3a91").await;
+    put(&grpc, b"/invitations/7f3a91", Vec::new()).await;
+    report_when(http, "a sample of the read", |it| {
+        let mut points = it["requests"].as_array().unwrap().iter();
+        points.any(|point| point["reads"].as_f64() > Some(0.0))
+    })
+    .await;
 
     for prefix in ["", "/invitations/", "/invitations/7"] {
         let report = report(http, &format!("?prefix={prefix}")).await;

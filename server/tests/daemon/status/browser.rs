@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-const FLAGS: [&str; 10] = [
+const FLAGS: [&str; 11] = [
     "--headless",
     "--hide-scrollbars",
     "--remote-debugging-pipe",
@@ -19,6 +19,7 @@ const FLAGS: [&str; 10] = [
     "--disable-component-update",
     "--disable-sync",
     "--no-first-run",
+    "--no-proxy-server",
 ];
 
 pub struct Browser {
@@ -36,6 +37,11 @@ impl Browser {
     /// Starts `KELSON_BROWSER`, or else the `chromium` in `PATH`. If there is neither, it calls [`skip`] and
     /// returns `None`.
     pub async fn start() -> Option<Self> {
+        Self::start_for("127.0.0.1").await
+    }
+
+    /// As [`Browser::start`], for pages at `host`. The browser can reach no other.
+    pub async fn start_for(host: &str) -> Option<Self> {
         let program = std::env::var_os("KELSON_BROWSER").or_else(|| {
             let path = std::env::var_os("PATH")?;
             let mut files = std::env::split_paths(&path).map(|directory| directory.join("chromium"));
@@ -54,7 +60,7 @@ impl Browser {
             .arg(program)
             .args(FLAGS)
             .arg(format!("--user-data-dir={}", profile.path().display()))
-            .arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+            .arg(format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {host}"))
             .args(is_root.then_some("--no-sandbox"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -108,6 +114,48 @@ impl Browser {
         }
     }
 
+    /// Loads `url`, and tries again while nothing listens there.
+    pub async fn open(&mut self, url: &str) {
+        eventually(url, async || {
+            let loaded = self.call("Page.navigate", json!({ "url": url })).await;
+            !loaded.is_null() && loaded["errorText"].is_null()
+        })
+        .await;
+    }
+
+    /// Presses Enter on the element that has the focus.
+    pub async fn press_enter(&mut self) {
+        for kind in ["keyDown", "keyUp"] {
+            let key = json!({ "type": kind, "key": "Enter", "windowsVirtualKeyCode": 13, "text": "\r" });
+            self.call("Input.dispatchKeyEvent", key).await;
+        }
+    }
+
+    /// Waits for a current verdict that is "Healthy", or has only problems that a busy or full machine
+    /// causes.
+    pub async fn wait_until_healthy(&mut self) {
+        let banners = "[...document.querySelectorAll('#health .banner')]";
+        let is_fine = "(banner) => /^Healthy|disk of member .* is (slow|nearly full)/.test(banner.innerText)";
+        self.wait_until(&format!("{banners}.length > 0 && {banners}.every({is_fine})"))
+            .await;
+    }
+
+    /// Fails if anything on the page calls the cluster healthy.
+    pub async fn assert_not_healthy(&mut self) {
+        let looks_healthy =
+            "document.body.innerText.includes('Healthy') || !!document.querySelector('.banner.good')";
+        assert_eq!(self.evaluate(looks_healthy).await, false);
+    }
+
+    /// Waits until neither the page nor a card or a banner on it is wider than its box.
+    pub async fn wait_until_fitting(&mut self) {
+        let boxes = "[document.documentElement, ...document.querySelectorAll('.card, .banner, .scroll')]";
+        self.wait_until(&format!(
+            "{boxes}.every((box) => box.scrollWidth <= box.clientWidth)"
+        ))
+        .await;
+    }
+
     /// Returns the value of a JavaScript expression; null if it throws, or if the page is being replaced.
     pub async fn evaluate(&mut self, expression: &str) -> Value {
         let params = json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
@@ -157,7 +205,9 @@ impl Browser {
     }
 
     /// Closes the pipe, at which Chromium exits, and waits for that so that its profile can be removed.
+    /// Fails if the page has had an incident.
     pub async fn close(mut self) {
+        assert_eq!(self.incidents, Vec::<Value>::new());
         drop(self.commands);
         // It is killed if it takes longer.
         let _ = tokio::time::timeout(PATIENCE / 10, self.process.wait()).await;

@@ -145,6 +145,8 @@ async fn a_watcher_whose_client_does_not_read_is_listed() {
     while events < 16 {
         events += responses.message().await.unwrap().unwrap().events.len();
     }
+    let problems = found["problems"].to_string();
+    assert!(problems.contains("make it read faster"), "{problems}");
     report_when(member.ports, "no slow watcher", |it| it["watchers"]["slow"] == 0).await;
 }
 
@@ -180,7 +182,7 @@ async fn backups_the_quota_and_alarms_are_reported() {
         json!(["NOSPACE"])
     );
     let text = member.command(&[]).await.stdout;
-    assert!(text.starts_with("CRITICAL  NOSPACE alarm of member m"), "{text}");
+    assert!(text.starts_with("FAULT     NOSPACE alarm of member m"), "{text}");
 }
 
 #[tokio::test]
@@ -209,7 +211,7 @@ async fn every_member_sees_the_role_version_and_lag_of_the_others_even_without_a
     }
     let degraded = report_when(ports[0], "one member down", |it| {
         column(&it["problems"], "kind") == json!(["unreachable", "quorum_at_risk"])
-            && it["problems"][0]["text"] == "Member m2 is unreachable."
+            && it["problems"][0]["parts"]["symptom"] == "Member m2 is unreachable: the connection is refused."
     })
     .await;
     assert!(
@@ -219,12 +221,16 @@ async fn every_member_sees_the_role_version_and_lag_of_the_others_even_without_a
 
     drop(daemons.pop());
     report_when(ports[0], "no leader", |it| {
-        it["problems"][0]["is_critical"] == true
+        [&it["problems"][0]["kind"], &it["problems"][1]["kind"]] == ["no_quorum", "no_leader"]
+            && it["problems"][0]["is_critical"] == true
     })
     .await;
     let endpoints = format!("127.0.0.1:{},127.0.0.1:{}", ports[2].client, ports[0].client);
     let text = run(&["status"], &[("ETCDCTL_ENDPOINTS", &endpoints)])
         .await
         .stdout;
-    assert!(text.starts_with("CRITICAL  No leader"), "{text}");
+    assert!(
+        text.starts_with("FAULT     No quorum") && text.contains("\nFAULT     No leader"),
+        "{text}"
+    );
 }

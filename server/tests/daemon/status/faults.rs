@@ -161,17 +161,14 @@ async fn a_slow_disk_is_named_on_every_member_and_the_page_still_fits_a_phone() 
         browser.call("Page.navigate", json!({ "url": url })).await;
         browser.wait_for("#health", "member m2 is slow").await;
         browser
-            .wait_for("#members tr:last-child .badge.warning", "ms")
+            .wait_for("#members tr:last-child .badge.critical", "ms")
             .await;
         browser.wait_for("#elections tbody", "ago").await;
         for width in [1280, 1041, 900, 360] {
             browser.emulate(width, "light").await;
-            let fits = "[document.documentElement, ...document.querySelectorAll('.card')]\
-                        .every((box) => box.scrollWidth <= box.clientWidth)";
-            browser.wait_until(fits).await;
+            browser.wait_until_fitting().await;
             browser.screenshot(&format!("slow-disk-{width}")).await;
         }
-        assert_eq!(browser.incidents, Vec::<Value>::new());
         browser.close().await;
     }
 
@@ -290,7 +287,7 @@ async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     }
     let text = printed(ports).await;
     assert!(
-        text.starts_with("CRITICAL") && text.contains("  stalled  "),
+        text.starts_with("FAULT") && text.contains("  stalled  "),
         "{text}"
     );
     let series = format!("kelson_disk_stall_seconds{{part=\"{}\"}}", part.to_lowercase());
@@ -381,7 +378,7 @@ async fn a_disk_that_fills_up_is_a_warning_and_then_critical() {
     assert!(
         printed(ports)
             .await
-            .starts_with("CRITICAL  The disk of member m is full")
+            .starts_with("FAULT     The disk of member m is full")
     );
     fs::remove_file(filler).unwrap();
     report_without(ports, "full_disk").await;
@@ -540,14 +537,12 @@ async fn the_last_spare_voter_is_missed_and_a_lost_quorum_is_not_blamed_on_the_s
     cluster.daemons[2].signal(libc::SIGKILL);
     report_with(survivor, "quorum_at_risk", "Only 2 of 3 voters", false).await;
     cluster.daemons[1].signal(libc::SIGKILL);
-    let report = report_with(
-        survivor,
-        "unable_to_serve",
-        "It reaches only 1 of 3 voters. Either the others are down",
-        false,
-    )
-    .await;
+    let report = report_with(survivor, "no_quorum", "reaches only 1 of 3 voters", true).await;
     assert_eq!(problem(&report, "quorum_at_risk", ""), None);
+    assert_eq!(
+        problem(&report, "no_quorum", "Either the others are down"),
+        Some(&report["problems"][0])
+    );
     let text = printed(survivor).await;
     assert!(
         !text.contains("Repair") && !text.contains("other member"),

@@ -1,11 +1,14 @@
 //! The status page, its JSON, and `kelson status`.
 
 mod access;
-mod browser;
+mod advice;
+pub mod browser;
 mod data;
 mod doctor;
 #[cfg(target_os = "linux")]
 mod faults;
+mod load;
+mod outages;
 mod page;
 mod serve;
 
@@ -63,6 +66,15 @@ impl Member {
 
     async fn put(&self, key: impl AsRef<[u8]>) {
         put(&self.channel, key.as_ref(), VALUE.into()).await;
+    }
+
+    /// Kills the member, and starts it on its data with these `flags` alone.
+    async fn restart(&mut self, flags: &[&str]) {
+        self.daemon.signal(libc::SIGKILL);
+        self.daemon.end().await;
+        let mut all = self.ports.flags(&self.scratch.path().join("data"));
+        all.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        self.daemon = Daemon::start(&all, &[]);
     }
 
     /// Runs `kelson status` against this member.
@@ -149,6 +161,11 @@ async fn enable_auth(channel: &Channel) {
     };
     client.auth().user_add(request).await.expect("add");
     client.enable_auth(PASSWORD).await;
+}
+
+/// Returns the URL of the page of the member at `ports`.
+fn page_url(ports: Ports) -> String {
+    format!("http://127.0.0.1:{}/status", ports.client)
 }
 
 async fn report(ports: Ports, query: &str) -> Value {

@@ -1,11 +1,12 @@
 //! The page in a browser.
 
+use kelson_launcher::client::{single, with_metadata};
 use serde_json::json;
 
 use super::browser::Browser;
 use super::*;
 
-async fn log_in(browser: &mut Browser, user: &str, password: &str) {
+pub(super) async fn log_in(browser: &mut Browser, user: &str, password: &str) {
     browser.wait_for("#login", "Log in").await;
     let fill = format!("form.elements.user.value = '{user}'; form.elements.password.value = '{password}';");
     let script =
@@ -108,6 +109,139 @@ async fn an_operator_logs_in_and_drills_down_at_desktop_and_phone_width() {
     browser.wait_for("#keys h2", "1 key,").await;
     drop(member);
     browser.wait_for("#notice", "does not respond").await;
-    assert_eq!(browser.incidents, Vec::<Value>::new());
+    browser.close().await;
+}
+
+/// Types `prefix` into the field, and presses Enter.
+async fn enter_prefix(browser: &mut Browser, prefix: &str) {
+    browser
+        .evaluate("document.forms.jump.elements.prefix.select(); document.forms.jump.elements.prefix.focus()")
+        .await;
+    browser.call("Input.insertText", json!({ "text": prefix })).await;
+    browser.press_enter().await;
+}
+
+#[tokio::test]
+async fn a_refused_prefix_is_explained_beside_the_field_and_the_updates_go_on() {
+    let Some(mut browser) = Browser::start().await else {
+        return;
+    };
+    let cluster = Cluster::start().await;
+    let channel = client(cluster.ports[0]).await;
+    put(&channel, &[b'k'; 1400], Vec::new()).await;
+    // A bookmark can hold such a prefix too.
+    browser
+        .open(&format!("{}#prefix=%5C", page_url(cluster.ports[0])))
+        .await;
+    browser.wait_for("#jump", "a backslash must begin").await;
+    browser.wait_for("#keys h2", "1 key,").await;
+
+    // The first click opens the key's first 768 bytes, and the second passes the limit.
+    let (click, beginning) = ("document.querySelector('#keys a').click()", "k".repeat(768));
+    browser.evaluate(click).await;
+    browser.wait_for("#crumbs", &beginning).await;
+    browser
+        .wait_until("document.forms.jump.innerText.trim() === ''")
+        .await;
+    browser.evaluate(click).await;
+    browser.wait_for("#jump", "at most 1024 bytes").await;
+    click_link(&mut browser, "#jump", "Go back").await;
+    browser
+        .wait_until("document.forms.jump.innerText.trim() === ''")
+        .await;
+    browser.wait_for("#crumbs", &beginning).await;
+
+    enter_prefix(&mut browser, r"C:\data").await;
+    browser.wait_for("#jump", "a backslash must begin").await;
+    assert_eq!(
+        browser
+            .evaluate("document.forms.jump.elements.prefix.value")
+            .await,
+        r"C:\data"
+    );
+    browser.screenshot("refused-prefix").await;
+    for daemon in &cluster.daemons[1..] {
+        daemon.signal(libc::SIGKILL);
+    }
+    browser
+        .wait_for("#health .banner.critical:first-child", "No quorum")
+        .await;
+    browser.wait_for("#jump", "a backslash must begin").await;
+    enter_prefix(&mut browser, r"C:\\data").await;
+    browser.wait_for("#crumbs", r"C:\\data").await;
+    browser
+        .wait_until("document.forms.jump.innerText.trim() === ''")
+        .await;
+    browser.close().await;
+}
+
+#[tokio::test]
+async fn the_focus_stays_in_the_list_when_a_prefix_is_opened_by_keyboard() {
+    let Some(mut browser) = Browser::start().await else {
+        return;
+    };
+    let member = Member::start(&[]).await;
+    for key in ["/app/a/1", "/app/a/2", "/app/b/1", "/other/1", "/other/2"] {
+        member.put(key).await;
+    }
+    browser.open(&page_url(member.ports)).await;
+    browser.wait_for("#keys", "/app/").await;
+    browser
+        .evaluate("document.querySelector('#keys a').focus()")
+        .await;
+    // The first list has links again, and the second has only keys.
+    for heading in ["3 keys", "2 keys"] {
+        browser.press_enter().await;
+        browser.wait_for("#keys h2", heading).await;
+        assert_eq!(
+            browser
+                .evaluate("document.activeElement.closest('#keys') !== null")
+                .await,
+            true,
+            "{heading}"
+        );
+    }
+    browser.close().await;
+}
+
+#[tokio::test]
+async fn the_name_of_a_client_is_readable_and_stays_within_its_card() {
+    let Some(mut browser) = Browser::start().await else {
+        return;
+    };
+    let member = Member::start(&[ALL_SLOW]).await;
+    let (admin, long_name) = (Client::from(member.channel.clone()), "n".repeat(67));
+    let names = ["josé", "<b>\u{202e}", &long_name];
+    for name in names {
+        let request = pb::AuthUserAddRequest {
+            name: name.to_owned(),
+            password: PASSWORD.to_owned(),
+            ..Default::default()
+        };
+        admin.auth().user_add(request).await.expect("a new user");
+    }
+    admin.enable_auth(PASSWORD).await;
+    for name in names {
+        let token = admin.log_in(name, PASSWORD).await.expect("a token");
+        let denied = admin
+            .kv()
+            .range(with_metadata(single("k"), Some(("token", &token))))
+            .await;
+        assert_eq!(denied.unwrap_err().code(), tonic::Code::PermissionDenied);
+    }
+    browser.open(&page_url(member.ports)).await;
+    log_in(&mut browser, "root", PASSWORD).await;
+    for section in ["#clients", "#slow"] {
+        for shown in ["josé", r"<b>\xe2\x80\xae", &long_name] {
+            browser.wait_for(section, shown).await;
+        }
+    }
+    for width in [1280, 1041, 360, 320] {
+        browser.emulate(width, "light").await;
+        browser.wait_until_fitting().await;
+        browser.screenshot(&format!("names-{width}")).await;
+    }
+    let printed = member.command(&[&format!("--user=root:{PASSWORD}")]).await.stdout;
+    assert!(printed.contains("josé@127.0.0.1\n"), "{printed}");
     browser.close().await;
 }

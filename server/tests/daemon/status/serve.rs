@@ -40,6 +40,7 @@ async fn the_page_is_served_with_the_commands_credentials_only_to_its_own_url() 
         (status, &report["auth_enabled"], &report["keys"]["prefix"]),
         (200, &true.into(), &"/a".into())
     );
+    assert_eq!(get(port, &format!("{page}/json?prefix=C:%5Cdata")).await.0, 400);
     for path in [
         "/status/json",
         "//status/json",

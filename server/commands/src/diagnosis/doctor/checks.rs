@@ -3,14 +3,18 @@
 //! backups. No I/O.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use super::cause::{TOO_OLD_REMEDY, endpoint_remedy};
+use super::endpoint::endpoint_remedy;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 use super::survey::{ClusterReports, Waiting};
+use kelson_member::base::dial_cause::TOO_OLD_REMEDY;
+use kelson_member::base::elections::is_recent_failover;
 use kelson_member::base::problem_kind::ProblemKind;
 use kelson_member::base::version::{KELSON_VERSION, is_too_old};
+use kelson_member::frontend::http::wait;
 use kelson_member::frontend::status_page::report::{Listener, Member, Problem, Report};
 use kelson_member::frontend::status_page::units::{micros, seconds};
 
@@ -25,11 +29,9 @@ const DISTANT_ROUND_TRIP_US: u64 = 350_000;
 /// Number of uncompacted revisions that triggers a finding. The threshold is ten times higher after the first
 /// compaction.
 const HISTORY_REVISIONS: u64 = 100_000;
-/// Unplanned elections within [`ELECTION_WINDOW_MS`] that are a fault. Source: the alert in etcd's mixin.
+/// Unplanned elections within 15 minutes that are a fault. The alert `KelsonFrequentElections` has the same
+/// threshold.
 const ELECTIONS_MAX: usize = 4;
-const ELECTION_WINDOW_MS: u64 = 15 * 60 * 1000;
-/// The reasons of the elections that an operator has caused.
-const PLANNED: [&str; 5] = ["startup", "requested", "shutdown", "removal", "priority"];
 /// Age from which the newest backup is old, in seconds.
 const BACKUP_SECONDS: u64 = 25 * 3600;
 
@@ -117,7 +119,7 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
         wait.reason,
         peers.collect::<String>()
     );
-    Finding::new(Fault, "waiting", member_id.as_deref(), text, remedy)
+    Finding::new(Fault, "waiting", member_id.as_deref(), text, remedy).with_link(wait::LINK)
 }
 
 fn latencies(report: &Report) -> Vec<Finding> {
@@ -233,9 +235,9 @@ fn elections(report: &Report) -> Option<Finding> {
         .elections
         .iter()
         .filter(|election| {
-            election.former_leader_id.is_some() && !PLANNED.contains(&election.reason.as_str())
+            let age = Duration::from_millis(report.time_ms.saturating_sub(election.time_ms));
+            is_recent_failover(&election.reason, election.former_leader_id.is_some(), age)
         })
-        .filter(|election| report.time_ms.saturating_sub(election.time_ms) <= ELECTION_WINDOW_MS)
         .collect();
     (unplanned.len() >= ELECTIONS_MAX).then(|| {
         let text = format!(

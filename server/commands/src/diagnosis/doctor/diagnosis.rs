@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::finding::Finding;
-use super::finding::Severity::Fault;
 use super::network::Network;
 use super::sides::{self, Side};
 use super::survey::ClusterReports;
@@ -96,7 +95,7 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
     let mut problems = problems::merge(&side.reports, &cut_off_ids);
     if !has_leader || is_losing_quorum {
         // Every member is then unable to serve, so clients cannot be sent to another member.
-        problems.retain(|finding| finding.check != "unable_to_serve");
+        problems.retain(|finding| finding.check != ProblemKind::UnableToServe.name());
         findings.insert(0, no_leader(side));
     } else {
         let unexplained_reports = leaderless_reports
@@ -104,8 +103,11 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
             .filter(|report| !cut_off_ids.contains(&report.member_id));
         findings.extend(unexplained_reports.map(|report| {
             let text = format!("Member {} knows no leader.", report.name_of(&report.member_id));
-            let remedy = "Run this again, since an election may have just ended. If it lasts, check its link to the leader.";
-            Finding::new(Fault, ProblemKind::NoLeader.name(), Some(&report.member_id), text, remedy)
+            let remedy = format!(
+                "Run this again, since an election may have just ended. {}",
+                ProblemKind::NoLeader.remedy()
+            );
+            Finding::of_kind(ProblemKind::NoLeader, Some(&report.member_id), text, &remedy)
         }));
     }
     findings.extend(problems);
@@ -121,28 +123,25 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
 
 /// Returns the finding that `side` has no leader. Voters that gave no report may have one among themselves.
 fn no_leader(side: &Side) -> Finding {
-    const REMEDY: &str = "Start the members that are down, and check the peer ports between them. No member can be replaced \
-                          meanwhile: if half or more are lost for good, see docs/recovery/lost-quorum.md.";
+    // A single member cannot know that the whole cluster has no leader, so it does not advise a recovery.
+    let remedy = format!(
+        "{} No member can be replaced meanwhile: if half or more are lost for good, see docs/recovery/lost-quorum.md.",
+        ProblemKind::NoLeader.remedy()
+    );
     let voters = || side.head().members.iter().filter(|member| member.is_voter());
     let unheard = voters().filter(|voter| side.report_of(&voter.id).is_none());
     let (text, remedy) = if 2 * unheard.count() > voters().count() {
         (
             "The cluster has no leader that can be reached from here, and a majority of its voters gave no report.",
             format!(
-                "Check those on their own machines first, since they may be serving behind a firewall. {REMEDY}"
+                "Check those on their own machines first, since they may be serving behind a firewall. {remedy}"
             ),
         )
     } else {
         (
             "The cluster has no leader, and serves no writes or linearizable reads.",
-            REMEDY.to_owned(),
+            remedy,
         )
     };
-    Finding::new(
-        Fault,
-        ProblemKind::NoLeader.name(),
-        None,
-        text.to_owned(),
-        &remedy,
-    )
+    Finding::of_kind(ProblemKind::NoLeader, None, text.to_owned(), &remedy)
 }

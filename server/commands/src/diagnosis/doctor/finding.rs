@@ -7,17 +7,10 @@ use serde::Serialize;
 
 use kelson_member::base::escape::json_for_terminal;
 use kelson_member::base::key_text::printable;
+use kelson_member::base::manual::advice_lines;
+use kelson_member::base::problem_kind::ProblemKind;
+pub(super) use kelson_member::base::problem_kind::Severity;
 use kelson_member::frontend::status_page::report::Report;
-
-/// How urgent a finding is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Severity {
-    /// Something is failing, or is about to.
-    Fault,
-    /// The cluster works, but could be safer.
-    Advice,
-}
 
 /// One thing that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -29,6 +22,8 @@ pub(super) struct Finding {
     pub member_id: Option<String>,
     pub text: String,
     pub remedy: String,
+    /// The path of the page in the manual that covers it.
+    pub link: Option<String>,
 }
 
 impl Finding {
@@ -45,6 +40,19 @@ impl Finding {
             member_id: member_id.map(str::to_owned),
             text,
             remedy: remedy.to_owned(),
+            link: None,
+        }
+    }
+
+    /// Returns a finding with the name, the severity and the link of a `kind` that members report too.
+    pub(super) fn of_kind(kind: ProblemKind, member_id: Option<&str>, text: String, remedy: &str) -> Self {
+        Self::new(kind.severity(), kind.name(), member_id, text, remedy).with_link(kind.link())
+    }
+
+    pub(super) fn with_link(self, link: &str) -> Self {
+        Self {
+            link: Some(link.to_owned()),
+            ..self
         }
     }
 }
@@ -128,13 +136,11 @@ impl Diagnosis {
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         for finding in &self.findings {
-            let label = match finding.severity {
-                Severity::Fault => "FAULT",
-                Severity::Advice => "advice",
-            };
-            let found = printable(&finding.text);
-            let remedy = printable(&finding.remedy);
-            writeln!(text, "{label:<8}{found}\n        {remedy}\n").expect("a String takes everything");
+            text += &format!("{:<8}{}\n", finding.severity.label(), printable(&finding.text));
+            for line in advice_lines(&finding.remedy, finding.link.as_deref()) {
+                text += &format!("        {}\n", printable(&line));
+            }
+            text.push('\n');
         }
         let names: Vec<_> = self
             .checked

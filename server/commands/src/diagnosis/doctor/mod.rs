@@ -3,11 +3,11 @@
 //! `survey.rs` fetches each member's status report, `diagnosis.rs` judges them without I/O, and `finding.rs`
 //! prints the result.
 
-mod cause;
 mod checks;
 mod client_certificates;
 mod clocks;
 mod diagnosis;
+mod endpoint;
 mod finding;
 mod network;
 mod problems;

@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cause::Cause;
 use super::finding::Finding;
-use super::finding::Severity::Fault;
 use super::sides::Side;
+use kelson_member::base::dial_cause::Cause;
 use kelson_member::base::problem_kind::ProblemKind;
 use kelson_member::frontend::status_page::report::{Member, Report};
 
@@ -186,26 +185,23 @@ impl<'s, 'r> Network<'s, 'r> {
         let is_one_way = dials
             .iter()
             .all(|(from, to)| !self.failed.contains_key(&(to, from)));
-        let (check, state) = if self.down.contains(id) {
-            (ProblemKind::Unreachable.name(), "is unreachable".to_owned())
+        let (kind, state) = if self.down.contains(id) {
+            (ProblemKind::Unreachable, "is unreachable".to_owned())
         } else if is_one_way && self.dialing.contains(id) && dials.iter().all(|(_, to)| *to == id) {
             (
-                ProblemKind::OneWayLink.name(),
+                ProblemKind::OneWayLink,
                 format!("runs, but cannot be dialed by {peers}"),
             )
         } else if is_one_way && dials.iter().all(|(from, _)| *from == id) {
-            (
-                ProblemKind::OneWayLink.name(),
-                format!("runs, but cannot dial {peers}"),
-            )
+            (ProblemKind::OneWayLink, format!("runs, but cannot dial {peers}"))
         } else {
             (
-                ProblemKind::Unreachable.name(),
+                ProblemKind::Unreachable,
                 format!("runs, but is cut off from {peers}"),
             )
         };
         let text = format!("Member {} {state}: {why}{error}.", head.name_of(id));
-        Finding::new(Fault, check, Some(id), text, remedy)
+        Finding::of_kind(kind, Some(id), text, remedy)
     }
 
     fn finding_for_links(&self, dials: &[Dial<'r>]) -> Finding {
@@ -220,6 +216,6 @@ impl<'s, 'r> Network<'s, 'r> {
             "Links between running members fail, and the fault can be at either end: {}. The cause: {why}{error}.",
             listed.join(", ")
         );
-        Finding::new(Fault, ProblemKind::Unreachable.name(), None, text, remedy)
+        Finding::of_kind(ProblemKind::Unreachable, None, text, remedy)
     }
 }

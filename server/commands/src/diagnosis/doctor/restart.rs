@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cause::Cause;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
+use kelson_member::base::dial_cause::Cause;
 use kelson_member::base::escape::shell_word;
 use kelson_member::base::problem_kind::ProblemKind;
 use kelson_member::frontend::status_page::report::{FailedDial, Report};

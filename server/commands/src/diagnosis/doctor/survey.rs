@@ -3,13 +3,10 @@
 use futures::future::join_all;
 
 use crate::diagnosis::status::client::{NoReport, Reports, parse};
+use crate::diagnosis::status::members::{MEMBERS_MAX, Missing, fetch, fetch_from_member, ids};
 use kelson_member::config::urls::Url;
 use kelson_member::frontend::http::wait::Wait;
 use kelson_member::frontend::status_page::report::{Member, Report};
-
-/// Most members, and most URLs of each, that are tried, whatever a report lists.
-const MEMBERS_MAX: usize = 64;
-const URLS_MAX: usize = 4;
 
 /// What the members have said.
 #[derive(Default)]
@@ -41,7 +38,7 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
     let mut survey = ClusterReports::default();
     for (url, report) in endpoints
         .iter()
-        .zip(join_all(endpoints.iter().map(|url| fetch(reports, url))).await)
+        .zip(join_all(endpoints.iter().map(|url| fetch(reports, url, ""))).await)
     {
         match report {
             Ok(report) => match survey.index_of_same_member(&report) {
@@ -68,13 +65,10 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
     let mut remaining_members = newest.members.clone();
     remaining_members.retain(|member| survey.reports.iter().all(|report| report.member_id != member.id));
     remaining_members.truncate(MEMBERS_MAX);
-    // If all given endpoints use TLS, advertised URLs without TLS are skipped. Otherwise the password could
-    // be sent in the clear.
-    let needs_tls = endpoints.iter().all(Url::is_tls);
     let results = join_all(
         remaining_members
             .iter()
-            .map(|member| fetch_from_member(reports, &cluster_id, member, needs_tls)),
+            .map(|member| fetch_from_member(reports, &cluster_id, member, "")),
     )
     .await;
     for (member, report) in remaining_members.into_iter().zip(results) {
@@ -84,9 +78,13 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
                 survey.reports.push(report);
                 report_urls.push(url);
             }
-            Err(Missing::Waits(waiting)) => {
-                survey.waiting.retain(|given| given.url != waiting.url);
-                survey.waiting.push(*waiting);
+            Err(Missing::Waits(url, wait)) => {
+                survey.waiting.retain(|given| given.url != *url);
+                survey.waiting.push(Waiting {
+                    url: *url,
+                    member_id: Some(member.id),
+                    wait: *wait,
+                });
             }
             Err(Missing::Failed(cause)) => survey.unchecked.push((member, cause)),
         }
@@ -111,23 +109,6 @@ impl ClusterReports {
     }
 }
 
-fn ids(report: &Report) -> (&str, &str) {
-    (&report.cluster_id, &report.member_id)
-}
-
-/// Whether the member that has written `report` has the peer URLs of `member`.
-fn has_peer_urls_of(report: &Report, member: &Member) -> bool {
-    let mut own = report
-        .members
-        .iter()
-        .filter(|listed| listed.id == report.member_id);
-    own.any(|own| !own.peer_urls.is_empty() && own.peer_urls == member.peer_urls)
-}
-
-async fn fetch(reports: &Reports, url: &Url) -> Result<Report, NoReport> {
-    parse(&reports.of(url, "").await?).map_err(|error| NoReport::Failed(format!("{error:#}")))
-}
-
 /// Has the member at `url` dial its peers, and adds the failures to its `report`. This is a request of its
 /// own, so that a dial which outlasts `--command-timeout` does not cost the report.
 async fn add_test_dials(reports: &Reports, url: &Url, report: &mut Report) {
@@ -137,50 +118,4 @@ async fn add_test_dials(reports: &Reports, url: &Url, report: &mut Report) {
     // A load balancer may have chosen another member.
     let dial_report = dial_report.filter(|dial_report| ids(dial_report) == ids(report));
     report.failed_dials = dial_report.and_then(|dial_report| dial_report.failed_dials);
-}
-
-/// Why a listed member gave no report.
-enum Missing {
-    Waits(Box<Waiting>),
-    Failed(String),
-}
-
-/// Returns the report of `member`, and the URL that has given it.
-async fn fetch_from_member(
-    reports: &Reports,
-    cluster_id: &str,
-    member: &Member,
-    needs_tls: bool,
-) -> Result<(Report, Url), Missing> {
-    let mut cause = "it advertises no client URL".to_owned();
-    for url in member
-        .client_urls
-        .iter()
-        .take(URLS_MAX)
-        .filter_map(|url| Url::parse(url).ok())
-    {
-        if needs_tls && !url.is_tls() {
-            cause = format!("{url} has no TLS");
-            continue;
-        }
-        cause = match fetch(reports, &url).await {
-            Ok(report) if ids(&report) == (cluster_id, &member.id) => return Ok((report, url)),
-            // A restore has given that member's place to one of another cluster, or has forgotten that
-            // member.
-            Ok(report) if report.cluster_id != cluster_id && has_peer_urls_of(&report, member) => {
-                return Ok((report, url));
-            }
-            Ok(report) => format!(
-                "{url} leads to member {} of cluster {}",
-                report.member_id, report.cluster_id
-            ),
-            Err(NoReport::Waits(wait)) => {
-                let member_id = Some(member.id.clone());
-                let wait = *wait;
-                return Err(Missing::Waits(Box::new(Waiting { url, member_id, wait })));
-            }
-            Err(cause) => format!("{url}: {cause}"),
-        };
-    }
-    Err(Missing::Failed(cause))
 }

@@ -268,10 +268,13 @@ fn parts_that_were_forced_or_restored_apart_are_told_from_members_that_lag() {
 
 #[test]
 fn a_problem_of_the_cluster_is_reported_once_and_lag_only_without_a_known_cause() {
-    let problem = |kind: &str, member_id: Option<&str>| Problem {
-        kind: kind.to_owned(),
-        member_id: member_id.map(str::to_owned),
-        ..Problem::default()
+    let problem = |kind: &str, member_id: Option<&str>| {
+        Problem {
+            kind: kind.to_owned(),
+            member_id: member_id.map(str::to_owned),
+            ..Problem::default()
+        }
+        .complete()
     };
     let mut reports = cluster("abc");
     for report in &mut reports {
@@ -283,6 +286,26 @@ fn a_problem_of_the_cluster_is_reported_once_and_lag_only_without_a_known_cause(
 }
 
 #[test]
+fn a_member_that_is_unable_to_serve_is_a_fault_unless_its_cause_is_one() {
+    let with = |kinds: &[&str], dials| {
+        let problem = |kind: &&str| Problem {
+            kind: (*kind).to_owned(),
+            member_id: Some("c".to_owned()),
+            is_critical: true,
+            ..Problem::default()
+        };
+        let mut reports = cluster("abc");
+        reports[2].problems = kinds.iter().map(problem).map(Problem::complete).collect();
+        fail(&mut reports, dials, "");
+        labels(reports)
+    };
+    assert_eq!(with(&["unable_to_serve"], ""), "unable_to_serve!c");
+    assert_eq!(with(&["unable_to_serve", "stalled_disk"], ""), "stalled_disk!c");
+    assert_eq!(with(&["unable_to_serve"], "*c"), "one_way_link!c");
+    assert_eq!(with(&["no_quorum"], "*c c*"), "unreachable!c");
+}
+
+#[test]
 fn a_kind_from_another_release_keeps_its_name_and_severity() {
     for (is_critical, expected) in [(false, "new_kind"), (true, "new_kind!a")] {
         let sent = serde_json::json!({
@@ -290,7 +313,10 @@ fn a_kind_from_another_release_keeps_its_name_and_severity() {
             "parts": {"symptom": "", "names_member": false},
         });
         let problem: Problem = serde_json::from_value(sent).unwrap();
-        assert_eq!(checks(|report| report.problems.push(problem)), expected);
+        assert_eq!(
+            checks(|report| report.problems.push(problem.complete())),
+            expected
+        );
     }
 }
 

@@ -19,7 +19,7 @@ use kelson_member::base::key_text::bounded;
 use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old};
 use kelson_member::config::urls::Url;
 use kelson_member::frontend::http::wait::Wait;
-use kelson_member::frontend::status_page::report::{Failure, Login, Report, Session};
+use kelson_member::frontend::status_page::report::{Failure, Login, Problem, Report, Session};
 use kelson_member::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
 
 /// Largest response that is read, in bytes. A report has less than 2 MiB.
@@ -65,14 +65,24 @@ impl Reports {
         self.dialer.set_server_hosts(server_hosts);
     }
 
-    /// Returns the report of the first endpoint that serves one. The error has the cause for each endpoint.
+    /// Returns the endpoints that the user has given.
+    pub(crate) fn endpoints(&self) -> &[Url] {
+        &self.dialer.access.endpoints
+    }
+
+    /// Returns the report of the first endpoint that serves one. The error has the cause for each endpoint,
+    /// and the remedy if it does not serve yet.
     pub(super) async fn first(&self, prefix: &str) -> anyhow::Result<Bytes> {
         let mut failures = Vec::new();
-        for url in &self.dialer.access.endpoints {
-            match self.of(url, prefix).await {
+        for url in self.endpoints() {
+            let cause = match self.of(url, prefix).await {
                 Ok(report) => return Ok(report),
-                Err(cause) => failures.push(format!("{url}: {cause}")),
-            }
+                Err(cause) => cause,
+            };
+            failures.push(match &cause {
+                NoReport::Waits(wait) => format!("{url}: {cause} ({}). {}", wait.reason, wait.explain().1),
+                _ => format!("{url}: {cause}"),
+            });
         }
         bail!(failures.join("; "))
     }
@@ -169,12 +179,14 @@ pub fn parse(json: &[u8]) -> anyhow::Result<Report> {
     }
     const NO_REPORT: &str = "the response is no status report";
     let Head { version } = serde_json::from_slice(json).context(NO_REPORT)?;
-    match serde_json::from_slice(json) {
+    let mut report: Report = match serde_json::from_slice(json) {
         Err(_) if is_too_old(&version) => bail!(TooOld {
             version: bounded(version)
         }),
-        report => report.context(NO_REPORT),
-    }
+        report => report.context(NO_REPORT)?,
+    };
+    report.problems = report.problems.into_iter().map(Problem::complete).collect();
+    Ok(report)
 }
 
 /// Sends one request on a new connection, and returns the body of a successful response.
@@ -228,6 +240,31 @@ pub async fn exchange(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_report_of_the_previous_release_gets_the_advice_of_this_one() {
+        let mut json = serde_json::to_value(Report::default()).unwrap();
+        json.as_object_mut().unwrap().remove("reads").unwrap();
+        json["database"]
+            .as_object_mut()
+            .unwrap()
+            .remove("largest_prefix")
+            .unwrap();
+        json["problems"] = serde_json::json!([{
+            "kind": "lag", "is_critical": false, "text": "Behind.",
+            "parts": {"symptom": "Behind.", "remedy": null, "names_member": false},
+        }]);
+        let problem = parse(json.to_string().as_bytes()).unwrap().problems.remove(0);
+        let kind = problem.kind().unwrap();
+        assert_eq!(
+            (
+                problem.severity.label(),
+                problem.remedy(),
+                problem.link.as_deref()
+            ),
+            ("FAULT", kind.remedy(), Some(kind.link()))
+        );
+    }
 
     #[test]
     fn a_report_that_does_not_decode_is_blamed_on_its_release_only_if_that_is_too_old() {

@@ -1,11 +1,14 @@
 //! `kelson status`: prints the data of a running member's status page, or serves that page on loopback.
 //!
-//! `client.rs` fetches the report, `text.rs` formats it, and `serve.rs` shows it to a browser.
+//! `client.rs` fetches the report, `text.rs` formats it, and `serve.rs` shows it to a browser. `members.rs`
+//! finds the other members, and `load.rs` asks them for their clients.
 //! `client_certificates.rs` merges one table of several reports, for the doctor and for the rotation of the
 //! CAs.
 
 pub mod client;
 pub mod client_certificates;
+mod load;
+pub(crate) mod members;
 mod serve;
 mod text;
 
@@ -25,10 +28,10 @@ pub const COMMAND: Command = Command {
     name: "status",
     synopsis: "[flags]",
     summary: "Show the status of a running member, or serve its status page on loopback.",
-    about: "Print the status page's data of the first endpoint that responds. With auth enabled, this needs the root role.",
+    about: "Print the status page's data of the first endpoint that responds, with the heaviest clients and reads of all members. With auth enabled, this needs the root role.",
     takes: Takes::Operands(&[]),
     flags: &[&Flag::with_variables(ETCDCTL, [
-        PREFIX.help(r"Break down the keys and writes below this prefix. \xNN stands for any byte."),
+        PREFIX.help(r"Break down the keys, writes and reads below this prefix. \xNN stands for any byte."),
         WRITE_OUT,
     ]), &[
         Flag::switch("serve", "false", "Serve the page on 127.0.0.1 with these credentials, until Ctrl-C."),
@@ -50,11 +53,25 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     if serves {
         return runtime.block_on(serve::serve(reports, port));
     }
-    let json = runtime.block_on(reports.first(arguments.text("prefix").unwrap_or_default()))?;
+    let prefix = arguments.text("prefix").unwrap_or_default();
+    let json = runtime.block_on(reports.first(prefix))?;
     let report = parse(&json)?;
-    match is_json {
-        true => output.write_all(json_for_terminal(&String::from_utf8_lossy(&json)).as_bytes())?,
-        false => output.write_all(text::render(&report).as_bytes())?,
-    }
+    let loads = runtime.block_on(load::of_all(&reports, &report, prefix));
+    let printed = match is_json {
+        true => json_with_loads(&json, &loads)?,
+        false => text::render(&report, &loads),
+    };
+    output.write_all(printed.as_bytes())?;
     Ok(())
+}
+
+/// Adds `loads` to the member's own `report`, whose other fields are kept even if this release does not know
+/// them.
+fn json_with_loads(report: &[u8], loads: &[load::Load]) -> anyhow::Result<String> {
+    let mut document: serde_json::Map<_, _> = serde_json::from_slice(report)?;
+    document.insert("loads".to_owned(), serde_json::to_value(loads)?);
+    Ok(format!(
+        "{}\n",
+        json_for_terminal(&serde_json::to_string(&document)?)
+    ))
 }

@@ -20,7 +20,7 @@ use super::client::{Reports, parse};
 use crate::common::output::{CommandError, print};
 use kelson_member::frontend::http::query::Query;
 use kelson_member::frontend::http::{Reply, not_found};
-use kelson_member::frontend::status_page::{REPORT_PATH, failure, file, json, protect};
+use kelson_member::frontend::status_page::{REPORT_PATH, failure, file, json, parse_prefix, protect};
 
 /// Most connections that are served at once. The others wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;
@@ -96,6 +96,9 @@ impl Site {
         match (request.method(), path) {
             (&Method::GET, REPORT_PATH) => {
                 let query = Query::parse(request.uri().query().unwrap_or_default());
+                if let Err(error) = parse_prefix(query.first("prefix")) {
+                    return failure(StatusCode::BAD_REQUEST, &error);
+                }
                 match self
                     .reports
                     .first(query.first("prefix"))

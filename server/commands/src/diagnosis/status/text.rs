@@ -1,14 +1,21 @@
 //! Formats a report for a terminal.
 
+use std::cmp::Reverse;
+
+use super::load::Load;
 use kelson_member::base::key_text::printable;
-use kelson_member::frontend::status_page::report::{Breakdown, Clients, Member, Point, Report};
+use kelson_member::base::manual::advice_lines;
+use kelson_member::frontend::status_page::report::{Breakdown, Member, Point, Report};
 use kelson_member::frontend::status_page::units::{bytes, micros, percent, seconds};
 
 /// Number of the newest points whose mean rate and highest latency are shown: 1 minute.
 const POINTS_SHOWN: usize = 30;
 
-/// Returns the report as sections of aligned columns.
-pub(super) fn render(report: &Report) -> String {
+/// Number of clients, and of prefixes that are read, that are shown for all members together.
+const HEAVIEST_SHOWN: usize = 10;
+
+/// Returns the report and the `loads` of all members as sections of aligned columns.
+pub(super) fn render(report: &Report, loads: &[Load]) -> String {
     let mut sections = vec![
         summary(report),
         members(report),
@@ -22,10 +29,10 @@ pub(super) fn render(report: &Report) -> String {
         sections.extend([
             breakdown(&report.keys, "KEYS"),
             breakdown(&report.writes, &format!("WRITES IN {} s", report.writes_seconds)),
+            reads(report, loads),
         ]);
     }
-    sections.extend(report.clients.as_ref().map(clients));
-    sections.extend([watchers(report), slow_requests(report)]);
+    sections.extend([clients(report, loads), watchers(report), slow_requests(report)]);
     sections.iter().map(table).collect::<Vec<_>>().join("\n")
 }
 
@@ -37,18 +44,12 @@ macro_rules! row {
 
 fn summary(report: &Report) -> Rows {
     let database = &report.database;
-    let mut rows: Rows = (report.problems.iter())
-        .map(|problem| {
-            row![
-                if problem.is_critical {
-                    "CRITICAL"
-                } else {
-                    "WARNING"
-                },
-                problem.text
-            ]
-        })
-        .collect();
+    let mut rows = Rows::new();
+    for problem in &report.problems {
+        rows.push(row![problem.severity.label(), problem.parts.symptom]);
+        let advice = advice_lines(problem.remedy(), problem.link.as_deref());
+        rows.extend(advice.into_iter().map(|line| row!["", line]));
+    }
     if rows.is_empty() {
         rows.push(row!["Health", "no problems, no alarms"]);
     }
@@ -272,13 +273,56 @@ fn breakdown(breakdown: &Breakdown, title: &str) -> Rows {
     rows
 }
 
-fn clients(clients: &Clients) -> Rows {
+/// Returns the prefixes that send the most bytes, with a row for each member that serves them.
+fn reads(report: &Report, loads: &[Load]) -> Rows {
+    let mut all: Vec<_> = (loads.iter())
+        .flat_map(|load| {
+            load.reads
+                .rows
+                .iter()
+                .map(move |row| (load, load.reads_seconds.max(1), row))
+        })
+        .collect();
+    all.sort_by_key(|(_, seconds, row)| Reverse(row.bytes / seconds));
+    let mut rows = vec![row!["READS/S", "BYTES/S", "MEMBER", "PREFIX OR KEY"]];
+    rows.extend(all.into_iter().take(HEAVIEST_SHOWN).map(|(load, seconds, row)| {
+        row![
+            format!("{:.1}", row.count as f64 / seconds as f64),
+            bytes(row.bytes / seconds),
+            report.name_of(&load.member_id),
+            if row.name.is_empty() {
+                "(all keys)"
+            } else {
+                &row.name
+            },
+        ]
+    }));
+    rows
+}
+
+/// Returns the heaviest clients of all members, and names the members whose clients are unknown.
+fn clients(report: &Report, loads: &[Load]) -> Rows {
+    let known = || {
+        loads
+            .iter()
+            .filter_map(|load| Some((report.name_of(&load.member_id), load.clients.as_ref()?)))
+    };
     let mut rows = vec![row![format!(
         "Heaviest clients: {} waits, {} refusals",
-        clients.waits, clients.refusals
+        known()
+            .map(|(_, clients)| clients.waits)
+            .fold(0, u64::saturating_add),
+        known()
+            .map(|(_, clients)| clients.refusals)
+            .fold(0, u64::saturating_add)
     )]];
-    if !clients.heaviest.is_empty() {
+    let mut heaviest: Vec<_> = known()
+        .flat_map(|(member, clients)| clients.heaviest.iter().map(move |heavy| (member, heavy)))
+        .collect();
+    heaviest.sort_by_key(|(_, heavy)| Reverse(heavy.load_bytes_per_second));
+    if !heaviest.is_empty() {
         rows.push(row![
+            "MEMBER",
             "NUMBER",
             "LOAD/S",
             "WAITS",
@@ -288,8 +332,9 @@ fn clients(clients: &Clients) -> Rows {
             "CLIENT"
         ]);
     }
-    rows.extend(clients.heaviest.iter().map(|heavy| {
+    rows.extend(heaviest.into_iter().take(HEAVIEST_SHOWN).map(|(member, heavy)| {
         row![
+            member,
             heavy.number,
             bytes(heavy.load_bytes_per_second),
             heavy.waits,
@@ -298,6 +343,13 @@ fn clients(clients: &Clients) -> Rows {
             heavy.closed_connections,
             client(&heavy.user, &heavy.remote)
         ]
+    }));
+    rows.extend(loads.iter().filter(|load| load.clients.is_none()).map(|load| {
+        let cause = load.error.as_deref().unwrap_or("it runs with --fairness=false");
+        row![format!(
+            "The clients of {} are not shown: {cause}",
+            report.name_of(&load.member_id)
+        )]
     }));
     rows
 }

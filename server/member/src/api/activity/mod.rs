@@ -1,10 +1,12 @@
 //! [`Activity`]: what a member remembers of its clients' requests, for the status page and the log.
 //!
 //! The router keeps a [`CallTimer`] for each call. A call that ends in time costs one counter increment
-//! (`latencies.rs`). Only a slow one is described (`content.rs`), logged and kept.
+//! (`latencies.rs`). Only a slow one is described (`content.rs`), logged and kept. The keys of some
+//! reads are sampled (`reads.rs`).
 
 mod content;
 mod latencies;
+mod reads;
 mod timer;
 
 use std::collections::VecDeque;
@@ -12,10 +14,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 pub(crate) use self::latencies::Distribution;
 use self::latencies::Latencies;
+use self::reads::Reads;
+pub(crate) use self::reads::{KEY_BYTES_MAX, KeySample};
 pub(crate) use self::timer::CallTimer;
 use crate::base::clock::wall_time;
 
@@ -29,6 +34,7 @@ pub(crate) struct Activity {
     writes: Latencies,
     others: AtomicU64,
     failures: AtomicU64,
+    read_keys: Reads,
     slow: Mutex<SlowRequests>,
     snapshot: Mutex<Option<SentSnapshot>>,
 }
@@ -100,6 +106,22 @@ impl Activity {
             others: self.others.swap(0, Ordering::Relaxed),
             failures: self.failures.swap(0, Ordering::Relaxed),
         }
+    }
+
+    /// Records a successful Range or RangeStream call with the encoded `request`. `bytes` is the size of its
+    /// response, or 0 for a stream.
+    pub(crate) fn read(&self, request: &Bytes, bytes: usize) {
+        self.read_keys.offer(request, 1, bytes as u64);
+    }
+
+    /// Records that `bytes` of the stream were sent that the encoded RangeStream `request` has opened.
+    pub(crate) fn streamed(&self, request: &Bytes, bytes: usize) {
+        self.read_keys.offer(request, 0, bytes as u64);
+    }
+
+    /// Returns the sample of the reads and resets it, so there can be only one caller.
+    pub(crate) fn take_reads(&self) -> Vec<KeySample> {
+        self.read_keys.take()
     }
 
     /// Returns the slow requests.

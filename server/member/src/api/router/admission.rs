@@ -16,7 +16,8 @@ use crate::api::services::ServiceContext;
 use crate::api::services::access::Caller;
 use crate::api::traces::Span;
 use crate::rpc::errors::ClientError;
-use crate::rpc::fairness::{Connection, Flow, UNCOUNTED_BYTES_MAX};
+use crate::rpc::fairness::{Account, Connection, UNCOUNTED_BYTES_MAX};
+use crate::rpc::grpc::encode::ReplyBody;
 use crate::security::auth::audit::Entry;
 use crate::security::auth::policy::{self, Requirement};
 use crate::security::auth::{Credentials, Identity, Peer};
@@ -28,8 +29,8 @@ pub(super) struct Admission {
     requirement: Requirement,
     peer: Option<Arc<Peer>>,
     audit: Option<Box<Entry>>,
-    /// The client's account for fair queuing. It is set once the call is admitted.
-    pub flow: Flow,
+    /// The client whose load the response counts towards. It is set once the call is admitted.
+    account: Account,
     /// The span of the call, or of its operation once the request is known.
     pub span: Span,
     /// The size of the call's request in bytes, once that is known.
@@ -52,7 +53,7 @@ impl Admission {
             rpc,
             requirement,
             peer,
-            flow: Flow::NONE,
+            account: Account::default(),
             span: Span::default(),
             request_bytes: 0,
         })
@@ -94,12 +95,20 @@ impl Admission {
             caller.actor = caller.actor.or_else(|| context.actor().cloned());
         }
         // `credentials` is set only for a stream, whose caller is identified again for each message. Streams
-        // are not subject to fair queuing.
-        if let (Some(connection), None) = (self.connection(), &caller.credentials) {
-            let user = caller.actor.as_ref().map(|actor| &actor.name);
-            caller.flow = context.shared.fairness.flow(connection, user);
-            self.flow = caller.flow.clone();
-        }
+        // are not subject to fair queuing, so who has opened one matters only for the report of the load.
+        let fairness = &context.shared.fairness;
+        self.account = match (self.connection(), &caller.credentials) {
+            (None, _) => Account::default(),
+            (Some(connection), None) => {
+                caller.flow = fairness.flow(connection, caller.actor.as_ref().map(|actor| &actor.name));
+                caller.flow.account()
+            }
+            (Some(connection), Some(credentials)) => {
+                let identity = (context.shared.authenticator).identify(&context.reader().auth(), credentials);
+                let actor = identity.ok().and_then(|identity| identity.actor);
+                fairness.account(connection, actor.as_ref().map(|actor| &actor.name))
+            }
+        };
         (caller.span, caller.arrived) = (self.span.clone(), Some(arrived));
         caller.request_bytes = self.request_bytes;
         caller.failover_wait = treatment.barrier_wait(context, headers, self.peer.as_deref());
@@ -167,6 +176,19 @@ impl Admission {
             actor,
             ..Caller::default()
         })
+    }
+
+    /// Adds the response to the load of the call's client: a single message now, and a stream as it is sent.
+    pub(crate) fn count_load(&mut self, response: ReplyBody) -> ReplyBody {
+        let account = std::mem::take(&mut self.account);
+        let count = move |bytes: usize| account.add_load(bytes as u64);
+        match response.message_bytes() {
+            Some(bytes) => {
+                count(bytes);
+                response
+            }
+            None => response.on_stream_frame(count),
+        }
     }
 
     /// Writes the call's line of the audit log.

@@ -147,6 +147,14 @@ impl Call<'_> {
         }
         Ok(())
     }
+
+    /// Counts this Range or RangeStream call towards the prefixes that are read most.
+    fn count_read(&self, response: &http::Response<ReplyBody>) {
+        if let Some(request) = &self.timer.request {
+            let bytes = response.body().message_bytes().unwrap_or(0);
+            self.context.shared.activity.read(request, bytes);
+        }
+    }
 }
 
 type Answer = Result<http::Response<ReplyBody>, ClientError>;
@@ -191,13 +199,7 @@ async fn answer(
         timer: &mut timer,
     };
     let answer = dispatch(parts.uri.path(), call).await;
-    if let Some(bytes) = answer
-        .as_ref()
-        .ok()
-        .and_then(|response| response.body().message_bytes())
-    {
-        admission.flow.add_load(bytes as u64);
-    }
+    let answer = answer.map(|response| response.map(|body| admission.count_load(body)));
     span.answered(answer.as_ref().err());
     admission.finish(answer.as_ref().err());
     // For a streaming call, this records only the opening of the stream.
@@ -272,10 +274,12 @@ async fn dispatch(path: &str, mut call: Call<'_>) -> Answer {
         "/etcdserverpb.KV/Range" => {
             let request: RangeRequest = call.request().await?;
             call.admit(request.serializable.into()).await?;
-            kv::range_reply(&call.context, request)
+            let response = kv::range_reply(&call.context, request)
                 .await?
                 .into_response()
-                .await
+                .await?;
+            call.count_read(&response);
+            Ok(response)
         }
         "/etcdserverpb.KV/Txn" => {
             let request = admit_txn(&mut call).await?;
@@ -297,7 +301,12 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
             call.admit(Learner::Refuses).await?;
             let (chunks, reservation) = kv::open_range_stream(call.context.clone(), request).await?;
             let chunks = precheck::guard_stream(&call.context, &call.headers, Needs::Log, chunks);
-            Ok(stream_reply(chunks).map(|body| body.holding(reservation)))
+            let response = stream_reply(chunks);
+            call.count_read(&response);
+            let activity = call.context.shared.activity.clone();
+            let wire = call.timer.request.clone().unwrap_or_default();
+            let count = move |bytes| activity.streamed(&wire, bytes);
+            Ok(response.map(|body| body.on_stream_frame(count).holding(reservation)))
         }
 
         "/etcdserverpb.Watch/Watch" => {

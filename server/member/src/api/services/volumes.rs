@@ -74,7 +74,7 @@ pub(super) fn check_files(context: &ServiceContext) -> Result<(), ClientError> {
 pub(super) fn log_new_warnings(context: &ServiceContext, logged: &mut Vec<ProblemKind>) {
     let warnings = warnings(context.node.volumes(), context.quota_bytes());
     for Warning { kind, symptom } in warnings.iter().filter(|warning| !logged.contains(&warning.kind)) {
-        let remedy = kind.reported_remedy();
+        let remedy = kind.remedy();
         tracing::warn!(symptom, remedy, "a volume may run out of space");
     }
     *logged = warnings.iter().map(|warning| warning.kind).collect();

@@ -1,9 +1,13 @@
-//! [`Wait`]: why a member does not serve clients yet, as its probes and `kelson doctor` report it.
+//! [`Wait`]: why a member does not serve clients yet, as its probes, its status page and `kelson doctor`
+//! report it.
 
 use http::{HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
 
 use super::{Reply, reply};
+
+/// The page of the manual that lists the reasons.
+pub const LINK: &str = "docs/monitoring.md#a-member-that-waits";
 
 /// Declares [`Reason`], with the name, the meaning and the remedy of each.
 macro_rules! reasons {
@@ -15,7 +19,8 @@ macro_rules! reasons {
         }
 
         impl Reason {
-            pub(crate) const ALL: &[Self] = &[$(Self::$variant,)*];
+            /// Every reason.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
             /// Returns the name, the meaning and the remedy, none of which reveals anything about a cluster.
             pub fn texts(self) -> [&'static str; 3] {
@@ -61,6 +66,9 @@ pub struct Wait {
     error: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     remedy: String,
+    /// The path of a page in the manual. Only the status page gets it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    link: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerState>,
 }
@@ -81,6 +89,7 @@ impl Wait {
             reason: reason.texts()[0].to_owned(),
             error: String::new(),
             remedy: String::new(),
+            link: String::new(),
             peers: Vec::new(),
         }
     }
@@ -107,6 +116,17 @@ impl Wait {
             _ if !self.error.is_empty() => (&self.error, &self.remedy),
             Some([_, meaning, remedy]) => (meaning, remedy),
             None => (&self.reason, "See its log."),
+        }
+    }
+
+    /// Returns this wait with the texts of [`Wait::explain`] and the [`LINK`], for the status page.
+    pub fn explained(self) -> Self {
+        let (error, remedy) = self.explain();
+        Self {
+            error: error.to_owned(),
+            remedy: remedy.to_owned(),
+            link: LINK.to_owned(),
+            ..self
         }
     }
 

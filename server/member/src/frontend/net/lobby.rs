@@ -1,5 +1,5 @@
-//! [`Lobby`]: serves a client listener until the member does. It responds to probes, and holds every other
-//! connection.
+//! [`Lobby`]: serves a client listener until the member does. It responds to probes, serves the status
+//! page, and holds every other connection.
 //!
 //! A gRPC client keeps using its other endpoints while a connection sends nothing. It would send calls to one
 //! that responds with `Unavailable`, and does not retry writes. Other HTTP/2 clients send their request
@@ -28,7 +28,7 @@ use crate::base::workers::Pool;
 use crate::config::http::HttpSettings;
 use crate::frontend::http::access::{self, Arrival};
 use crate::frontend::http::{Endpoints, Reply, Surface, is_health_path};
-use crate::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
+use crate::frontend::status_page;
 
 /// Most bytes that are read from a held connection, in order to notice its end.
 const HELD_BYTES_MAX: usize = 16 * 1024;
@@ -36,7 +36,7 @@ const HELD_BYTES_MAX: usize = 16 * 1024;
 /// Time for which an HTTP/2 connection may stay open after its probe. The client must acknowledge its end.
 const GOAWAY_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Whether `path` is served to `GET` requests, besides the status page's data.
+/// Whether `path` is served to `GET` requests, besides the status page.
 fn is_probe_path(path: &str) -> bool {
     is_health_path(path) || path == "/metrics"
 }
@@ -113,9 +113,11 @@ impl<G: Grpc> Lobby<G> {
         let Some((method, path)) = first_request::method_and_path(read) else {
             return false;
         };
-        let is_any = |paths: &[&str]| paths.contains(&path.as_str());
-        [Method::GET, Method::HEAD].contains(&method) && is_probe_path(&path)
-            || self.settings.status_page && is_any(&[REPORT_PATH, LOGIN_PATH])
+        [Method::GET, Method::HEAD].contains(&method) && is_probe_path(&path) || self.is_status_page(&path)
+    }
+
+    fn is_status_page(&self, path: &str) -> bool {
+        self.settings.status_page && status_page::owns(path)
     }
 
     /// Responds to the request that begins with `read`, and ends the connection. The client's next one may
@@ -162,6 +164,10 @@ impl<G: Grpc> Lobby<G> {
             Some(refusal) => refusal,
             None if is_probe_path(request.uri().path()) => {
                 self.endpoints.answer(Surface::Client, &request).await
+            }
+            None if self.is_status_page(request.uri().path()) => {
+                let wait = self.endpoints.wait_or_starting();
+                status_page::answer_waiting(request.method(), request.uri().path(), wait)
             }
             None => self.endpoints.wait_or_starting().reply(),
         };

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use kelson_raft::health::{DiskPart, Election, MemberHealth};
-use kelson_raft::node::{Node, NodeStatus};
+use kelson_raft::node::{Node, NodeStatus, PeerView};
 use kelson_storage::command::AlarmKind;
 
 use super::breakdown::breakdown;
 use super::history::History;
 use super::report::{self, MEMBERS_MAX, Report, URLS_MAX, micros, millis};
-use super::{problems, quorum, restart, writes};
+use super::{problems, quorum, restart, samples};
 use crate::api::activity::SlowRequest;
 use crate::api::services::ServiceContext;
 use crate::api::services::downgrade;
@@ -31,8 +31,8 @@ use crate::watch::SlowWatcher;
 
 /// Most rows of keys by prefix.
 const KEY_ROWS_MAX: usize = 30;
-/// Most rows of writes by prefix. The sample is too small to rank more.
-const WRITE_ROWS_MAX: usize = 10;
+/// Most rows of writes, and of reads, by prefix. The samples are too small to rank more.
+const SAMPLED_ROWS_MAX: usize = 10;
 /// Most prefixes with a limit in a report.
 const PREFIX_QUOTAS_MAX: usize = 20;
 /// Keys that show that kube-apiserver uses the store. It writes the first at its first compaction.
@@ -70,7 +70,8 @@ impl Settings {
     }
 }
 
-/// Returns the report, with the keys and the writes below `prefix`. Without `shows_keys`, it names no key.
+/// Returns the report, with the keys, the writes and the reads below `prefix`. Without `shows_keys`, it names
+/// no key.
 pub(super) async fn report(
     context: &ServiceContext,
     history: &History,
@@ -84,9 +85,16 @@ pub(super) async fn report(
     let (reader, status) = (context.reader(), context.node.status());
     let (view, size) = (reader.view(), reader.size());
     let storage = context.node.storage_status();
-    let (window, sample) = history.writes();
+    let sample = history.keys();
+    let keys_below = |prefix| breakdown(prefix, KEY_ROWS_MAX, |row| row.bytes, |prefix| view.usage(prefix));
+    let keys = keys_below(prefix);
+    let largest_prefix = match prefix {
+        [] => keys.rows.first().cloned(),
+        _ => keys_below(&[]).rows.into_iter().next(),
+    };
+    let peers = context.node.peer_view();
     let slow = context.shared.activity.slow_requests();
-    let (members, member_id) = (members(context, &status), format!("{:x}", status.id));
+    let (members, member_id) = (members(context, &status, &peers), format!("{:x}", status.id));
     let own = members.iter().find(|member| member.id == member_id);
     let mut report = Report {
         time_ms: millis(wall_time()),
@@ -129,20 +137,27 @@ pub(super) async fn report(
             disk_bytes: storage.disk_bytes,
             encryption_key: storage.key.map(|key| key.to_string()),
             is_converting: storage.is_converting,
+            largest_prefix,
         },
         quotas: quotas(context, settings),
         backup: backup(context),
         archive: archive(context),
         requests: history.points(),
         keys_hidden: false,
-        keys: breakdown(prefix, KEY_ROWS_MAX, |row| row.bytes, |prefix| view.usage(prefix)),
+        keys,
         writes: breakdown(
             prefix,
-            WRITE_ROWS_MAX,
+            SAMPLED_ROWS_MAX,
             |row| row.count,
-            |prefix| writes::usage(&sample, prefix),
+            |prefix| samples::usage(&sample.writes, prefix),
         ),
-        writes_seconds: window.as_secs(),
+        reads: breakdown(
+            prefix,
+            SAMPLED_ROWS_MAX,
+            |row| row.bytes,
+            |prefix| samples::usage(&sample.reads, prefix),
+        ),
+        writes_seconds: sample.length.as_secs(),
         watchers: report::Watchers {
             total: watchers.watchers,
             // The counts are from the hub's previous slice of work.
@@ -162,7 +177,7 @@ pub(super) async fn report(
     }
     report.problems = problems::find(&report, status.leader != 0);
     problems::add_local(context, &mut report);
-    let of_quorum = quorum::problems(context, &report);
+    let of_quorum = quorum::problems(context, &report.member_id, peers.reach());
     report.problems.extend(of_quorum);
     for flaw in certificates.flaws() {
         report.problems.push(restart::problem(&flaw, &report.member_id));
@@ -173,6 +188,7 @@ pub(super) async fn report(
             .problems
             .retain(|problem| problem.kind() != Some(ProblemKind::UnsafeNoFsync));
     }
+    problems::sort(&mut report.problems);
     report
 }
 
@@ -212,17 +228,17 @@ fn listeners(config: &Config) -> Vec<report::Listener> {
         .collect()
 }
 
-fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member> {
+fn members(context: &ServiceContext, status: &NodeStatus, peers: &PeerView) -> Vec<report::Member> {
     let node = &context.node;
-    let (records, joining) = (node.members(), node.joining_voters());
     let urls = |urls: &[String]| urls.iter().take(URLS_MAX).map(bounded).collect();
     let mut members = Vec::new();
-    for record in records.iter().take(MEMBERS_MAX) {
+    for view in peers.members.iter().take(MEMBERS_MAX) {
+        let record = &view.record;
         let health = node.health(record.id);
         let has_replica_flag = health.as_ref().is_some_and(|health| health.has_replica_flag);
         let role = match record.id {
             id if id == status.leader => "leader",
-            id if joining.contains(&id) => "joining",
+            _ if view.is_joining => "joining",
             _ if record.is_learner && has_replica_flag => "replica",
             _ if record.is_learner => "learner",
             _ => "follower",
@@ -231,7 +247,7 @@ fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member>
             id: format!("{:x}", record.id),
             name: readable(&bounded(&record.name)),
             role: role.to_owned(),
-            is_connected: record.id == status.id || node.is_connected_to(record.id),
+            is_connected: view.is_connected,
             is_witness: !record.name.is_empty() && record.client_urls.is_empty(),
             has_replica_flag,
             lag_entries: node.lag_entries(record.id),
@@ -240,12 +256,12 @@ fn members(context: &ServiceContext, status: &NodeStatus) -> Vec<report::Member>
             clock_offset_ms: context.shared.authenticator.time_exchange.offset_ms(record.id),
             ..report::Member::default()
         };
-        if record.id == status.id {
+        if view.is_self {
             member.version = Some(KELSON_VERSION.to_owned());
             member.applied_index = Some(status.applied);
             member.report_age_seconds = Some(0);
             member.clock_offset_ms = Some(0);
-        } else if let Some(peer) = node.peer_status(record.id) {
+        } else if let Some(peer) = &view.status {
             member.version = Some(bounded(&peer.release));
             member.applied_index = Some(peer.applied);
             member.report_age_seconds = Some(peer.at.elapsed().as_secs());
@@ -434,7 +450,7 @@ fn clients(context: &ServiceContext) -> Option<report::Clients> {
     let usage = context.shared.fairness.usage();
     let client = |client: ClientLoad| report::Client {
         number: client.number,
-        user: client.name,
+        user: client.name.as_deref().map(readable),
         remote: client.address.map(|address| address.to_string()),
         load_bytes_per_second: client.load_bytes_per_second,
         waits: client.counts.waits,
@@ -452,7 +468,7 @@ fn clients(context: &ServiceContext) -> Option<report::Clients> {
 fn watcher(watcher: SlowWatcher) -> report::Watcher {
     report::Watcher {
         remote: watcher.remote.map(|address| address.to_string()),
-        user: watcher.user.as_deref().map(bounded),
+        user: watcher.user.as_deref().map(|user| readable(&bounded(user))),
         range: readable(&key_text::range(&watcher.key, &watcher.range_end)),
         revisions_behind: watcher.revisions_behind,
         is_blocked: watcher.is_blocked,
@@ -465,8 +481,8 @@ fn slow_request(request: SlowRequest) -> report::SlowRequest {
         took_us: micros(request.took),
         rpc: request.rpc.to_owned(),
         remote: request.remote.map(|address| address.to_string()),
-        user: request.user,
-        common_name: request.common_name,
+        user: request.user.as_deref().map(readable),
+        common_name: request.common_name.as_deref().map(readable),
         content: readable(&request.content),
         request_bytes: request.request_bytes.map(|bytes| bytes as u64),
         response_bytes: request.response_bytes.map(|bytes| bytes as u64),

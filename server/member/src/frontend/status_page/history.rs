@@ -1,5 +1,5 @@
-//! [`History`]: the recent request rates, latencies and written keys. A task samples them whether or not a
-//! page is open, so that a page shows what happened before it was opened.
+//! [`History`]: the recent request rates, latencies, and written and read keys. A task samples them whether
+//! or not a page is open, so that a page shows what happened before it was opened.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::report::{Point, millis};
-use super::writes::{self, Write};
-use crate::api::activity::Counts;
+use super::samples;
+use crate::api::activity::{Counts, KeySample};
 use crate::api::services::ServiceContext;
 use crate::base::clock::wall_time;
 
@@ -18,16 +18,23 @@ use crate::base::clock::wall_time;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Number of points in the charts: 10 minutes. Each adds about 160 bytes to a report.
 const POINTS_MAX: usize = 300;
-/// Number of intervals whose written keys are kept: 1 minute.
-const WRITE_INTERVALS_MAX: usize = 30;
+/// Number of intervals whose keys are kept: 1 minute.
+const KEY_INTERVALS_MAX: usize = 30;
+
+/// The keys that were written and read in a time of `length`.
+#[derive(Default)]
+pub(super) struct Keys {
+    pub length: Duration,
+    pub writes: Vec<KeySample>,
+    pub reads: Vec<KeySample>,
+}
 
 /// The samples of one member, oldest first.
 pub(super) struct History {
     /// When the member began to serve clients.
     pub began: Instant,
     points: Mutex<VecDeque<Point>>,
-    /// The length of each interval, and its sample.
-    writes: Mutex<VecDeque<(Duration, Vec<Write>)>>,
+    keys: Mutex<VecDeque<Keys>>,
 }
 
 impl History {
@@ -36,7 +43,7 @@ impl History {
         Self {
             began: Instant::now(),
             points: Mutex::default(),
-            writes: Mutex::default(),
+            keys: Mutex::default(),
         }
     }
 
@@ -50,8 +57,12 @@ impl History {
                 let counts = context.shared.activity.take_counts();
                 push(&self.points, POINTS_MAX, point(&counts, length));
                 let after = std::mem::replace(&mut revision, context.reader().revision());
-                let sample = writes::sample(&context.reader().event_ring(), after, revision);
-                push(&self.writes, WRITE_INTERVALS_MAX, (length, sample));
+                let keys = Keys {
+                    length,
+                    writes: samples::writes(&context.reader().event_ring(), after, revision),
+                    reads: context.shared.activity.take_reads(),
+                };
+                push(&self.keys, KEY_INTERVALS_MAX, keys);
             }
         }
     }
@@ -61,14 +72,15 @@ impl History {
         self.points.lock().iter().cloned().collect()
     }
 
-    /// Returns the time that the samples of written keys cover, and those samples.
-    pub(crate) fn writes(&self) -> (Duration, Vec<Write>) {
-        let intervals = self.writes.lock();
-        let samples = intervals.iter().flat_map(|(_, sample)| sample).cloned();
-        (
-            intervals.iter().map(|(length, _)| *length).sum(),
-            samples.collect(),
-        )
+    /// Returns the keys of all intervals that are kept.
+    pub(crate) fn keys(&self) -> Keys {
+        let mut all = Keys::default();
+        for interval in self.keys.lock().iter() {
+            all.length += interval.length;
+            all.writes.extend_from_slice(&interval.writes);
+            all.reads.extend_from_slice(&interval.reads);
+        }
+        all
     }
 }
 

@@ -7,7 +7,7 @@
 //! | `collect.rs`, `problems.rs`, `breakdown.rs` | building the document; its list of problems; its tables by prefix |
 //! | `restart.rs` | test dials and flawed certificates, which show whether a restart would work |
 //! | [`units`] | sizes and durations as text |
-//! | `history.rs`, `writes.rs` | the task that samples request counters and written keys |
+//! | `history.rs`, `samples.rs` | the task that samples request counters, and the keys that are written and read |
 //!
 //! The files hold no data, so they are public. No response has CORS headers, whatever `--cors` allows: a
 //! browser presents its client certificate on behalf of any page, so another origin must not be able to read
@@ -20,8 +20,8 @@ pub mod problems;
 mod quorum;
 pub mod report;
 mod restart;
+mod samples;
 pub mod units;
-mod writes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +38,10 @@ use self::history::History;
 use self::report::{Failure, Login, Session};
 use crate::api::router::Router;
 use crate::base::key_text;
+use crate::base::manual::MANUAL_URL;
 use crate::config::Config;
 use crate::frontend::http::query::Query;
+use crate::frontend::http::wait::Wait;
 use crate::frontend::http::{Reply, not_found, reply};
 use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::{Peer, policy};
@@ -53,7 +55,7 @@ pub const LOGIN_PATH: &str = "/status/login";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, content type and content of each file.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 11] = [
     (
         "/status",
         "text/html; charset=utf-8",
@@ -69,10 +71,13 @@ const FILES: [(&str, &str, &str); 8] = [
         "image/svg+xml",
         include_str!("assets/icon.svg"),
     ),
+    ("/status/api.js", SCRIPT, include_str!("assets/api.js")),
     ("/status/app.js", SCRIPT, include_str!("assets/app.js")),
     ("/status/chart.js", SCRIPT, include_str!("assets/chart.js")),
     ("/status/dom.js", SCRIPT, include_str!("assets/dom.js")),
     ("/status/format.js", SCRIPT, include_str!("assets/format.js")),
+    ("/status/prefix.js", SCRIPT, include_str!("assets/prefix.js")),
+    ("/status/verdict.js", SCRIPT, include_str!("assets/verdict.js")),
     ("/status/views.js", SCRIPT, include_str!("assets/views.js")),
 ];
 
@@ -103,9 +108,48 @@ pub(crate) fn owns(path: &str) -> bool {
 
 /// Responds with the page's file at `path`.
 pub fn file(path: &str) -> Reply {
-    match FILES.iter().find(|(known, ..)| *known == path) {
-        Some((_, kind, text)) => reply(StatusCode::OK, HeaderValue::from_static(kind), *text),
-        None => not_found(),
+    if path == "/status/" {
+        let mut redirect = with_header(Reply::default(), header::LOCATION, "../status");
+        *redirect.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+        return redirect;
+    }
+    let Some(&(_, kind, text)) = FILES.iter().find(|(known, ..)| *known == path) else {
+        return not_found();
+    };
+    let content = match path {
+        "/status" => Bytes::from(text.replace("{MANUAL_URL}", MANUAL_URL)),
+        _ => Bytes::from(text),
+    };
+    reply(StatusCode::OK, HeaderValue::from_static(kind), content)
+}
+
+/// Responds to a request for a path that the page [`owns`], while the member does not serve yet.
+pub fn answer_waiting(method: &Method, path: &str, wait: Wait) -> Reply {
+    protect(refuse_route(method, path).unwrap_or_else(|| match path {
+        REPORT_PATH | LOGIN_PATH => json(StatusCode::SERVICE_UNAVAILABLE, &wait.explained()),
+        _ => file(path),
+    }))
+}
+
+/// Returns the response to an unknown path or a wrong method.
+fn refuse_route(method: &Method, path: &str) -> Option<Reply> {
+    if policy::row(path).is_none() {
+        return Some(not_found());
+    }
+    let allowed = if path == LOGIN_PATH { "POST" } else { "GET" };
+    let is_allowed = method == allowed || (method == Method::HEAD && allowed == "GET");
+    (!is_allowed).then(|| {
+        let refusal = failure(StatusCode::METHOD_NOT_ALLOWED, "method not allowed");
+        with_header(refusal, header::ALLOW, allowed)
+    })
+}
+
+/// Returns the bytes of a `prefix` in a request, or why it is refused.
+pub fn parse_prefix(prefix: &str) -> Result<Vec<u8>, String> {
+    match key_text::unescape(prefix) {
+        Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => Ok(prefix),
+        Some(_) => Err(format!("a prefix has at most {PREFIX_BYTES_MAX} bytes")),
+        None => Err(r"in a prefix, a backslash must begin \\ or \xNN".to_owned()),
     }
 }
 
@@ -160,21 +204,11 @@ impl StatusPage {
     {
         let (request, body) = request.into_parts();
         let path = request.uri.path();
-        let method = if path == LOGIN_PATH { "POST" } else { "GET" };
-        let response = match path {
-            _ if policy::row(path).is_none() => not_found(),
-            _ if request.method != method && (request.method != Method::HEAD || method != "GET") => {
-                let refusal = failure(StatusCode::METHOD_NOT_ALLOWED, "method not allowed");
-                with_header(refusal, header::ALLOW, method)
-            }
-            REPORT_PATH => self.report(&request, serves_keys).await,
-            LOGIN_PATH => self.log_in(&request, body).await,
-            "/status/" => {
-                let mut redirect = with_header(Reply::default(), header::LOCATION, "../status");
-                *redirect.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-                redirect
-            }
-            _ => file(path),
+        let response = match (refuse_route(&request.method, path), path) {
+            (Some(refusal), _) => refusal,
+            (None, REPORT_PATH) => self.report(&request, serves_keys).await,
+            (None, LOGIN_PATH) => self.log_in(&request, body).await,
+            (None, _) => file(path),
         };
         protect(response)
     }
@@ -191,33 +225,25 @@ impl StatusPage {
             let text = r"the query must be percent-encoded UTF-8 without a semicolon; in a prefix, \xNN stands for any byte";
             return failure(StatusCode::BAD_REQUEST, text);
         };
-        match key_text::unescape(query.first("prefix")) {
-            Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => {
-                let context = self.router.context();
-                let mut report = collect::report(
-                    context,
-                    &self.history,
-                    &self.certificates,
-                    &self.settings,
-                    &prefix,
-                    shows_keys,
-                )
-                .await;
-                if query.first("dial") == "true" {
-                    let advertised = &self.settings.advertised_peer_urls;
-                    report.failed_dials = Some(self.test_dials.run(&context.node, advertised).await);
-                }
-                json(StatusCode::OK, &report)
-            }
-            Some(_) => failure(
-                StatusCode::BAD_REQUEST,
-                &format!("a prefix has at most {PREFIX_BYTES_MAX} bytes"),
-            ),
-            None => failure(
-                StatusCode::BAD_REQUEST,
-                r"in a prefix, a backslash must begin \\ or \xNN",
-            ),
+        let prefix = match parse_prefix(query.first("prefix")) {
+            Ok(prefix) => prefix,
+            Err(error) => return failure(StatusCode::BAD_REQUEST, &error),
+        };
+        let context = self.router.context();
+        let mut report = collect::report(
+            context,
+            &self.history,
+            &self.certificates,
+            &self.settings,
+            &prefix,
+            shows_keys,
+        )
+        .await;
+        if query.first("dial") == "true" {
+            let advertised = &self.settings.advertised_peer_urls;
+            report.failed_dials = Some(self.test_dials.run(&context.node, advertised).await);
         }
+        json(StatusCode::OK, &report)
     }
 
     async fn log_in<B>(&self, request: &Parts, body: B) -> Reply

@@ -1,5 +1,5 @@
-//! Decides what in a report needs attention, so that the page and `kelson status` agree. The alert rules in
-//! `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
+//! Decides what in a report needs attention, so that the page, `kelson status` and `kelson doctor` agree. The
+//! alert rules in `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
 
 use kelson_raft::space::QUOTA_ROOM_PERCENT;
 use kelson_storage::disk::DiskSpace;
@@ -9,7 +9,10 @@ use super::units::{bytes, micros, percent, seconds};
 use crate::api::services::{ServiceContext, volumes};
 use crate::archive::deletion::is_lock;
 use crate::archive::member::Task;
-use crate::base::problem_kind::{IMMUTABLE_ARCHIVE_REMEDY, ProblemKind, Severity};
+use crate::base::dial_cause::Cause;
+use crate::base::problem_kind::{
+    DISK_ALARM_REMEDY, IMMUTABLE_ARCHIVE_REMEDY, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY,
+};
 
 /// Share of the quota from which the size is a problem, in percent.
 const QUOTA_PERCENT: u128 = 80;
@@ -30,7 +33,7 @@ const SLOW_FSYNC_US: u64 = 100_000;
 /// certificate with 30 days left, so a longer time would report a rotation that works.
 const EXPIRY_SECONDS: u64 = 28 * 24 * 3600;
 
-/// Returns the problems of `report`, the critical ones first.
+/// Returns the problems that `report` shows, in the order of [`sort`].
 pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !has_leader {
@@ -81,8 +84,20 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
             text,
         ));
     }
-    problems.sort_by_key(|problem| !problem.is_critical);
+    sort(&mut problems);
     problems
+}
+
+/// Puts the critical problems first, and advice last. A missing file or quorum comes before all others,
+/// because their remedies could lose data or need a quorum.
+pub(super) fn sort(problems: &mut [Problem]) {
+    problems.sort_by_key(|problem| {
+        let is_first = matches!(
+            problem.kind(),
+            Some(ProblemKind::MissingFile | ProblemKind::NoQuorum)
+        );
+        (!is_first, !problem.is_critical, problem.severity)
+    });
 }
 
 /// Adds what is wrong with the volumes and the files of this member to the problems of its `report`.
@@ -100,30 +115,25 @@ pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
             path.display()
         );
         let problem = Problem::new(ProblemKind::MissingFile, member_id, text);
-        report.problems.insert(0, problem);
+        report.problems.push(problem);
     }
 }
 
 impl Problem {
-    /// Returns a problem with the severity and the remedy of its `kind`. `member_id` is the member at fault.
+    /// Returns a problem with the severity, the remedy and the link of its `kind`. `member_id` is the member
+    /// at fault.
     pub(super) fn new(kind: ProblemKind, member_id: Option<&str>, symptom: impl Into<String>) -> Self {
-        let symptom = symptom.into();
         let problem = Self {
-            is_critical: kind.severity() == Severity::Critical,
-            text: symptom.clone(),
+            is_critical: kind.is_critical(),
             parts: ProblemParts {
-                symptom,
-                remedy: None,
-                names_member: false,
+                symptom: symptom.into(),
+                ..ProblemParts::default()
             },
             kind: kind.name().to_owned(),
             member_id: member_id.map(str::to_owned),
-            subject: None,
+            ..Self::default()
         };
-        match kind.reported_remedy() {
-            Some(remedy) => problem.with_remedy(remedy),
-            None => problem,
-        }
+        problem.complete()
     }
 
     /// As [`Problem::new`], for a symptom that names the member at fault.
@@ -133,19 +143,19 @@ impl Problem {
         problem
     }
 
-    fn critical_if(self, is_critical: bool) -> Self {
-        Self { is_critical, ..self }
+    /// Makes advice a critical fault if `is_critical` is set.
+    pub(super) fn critical_if(self, is_critical: bool) -> Self {
+        Self { is_critical, ..self }.complete()
     }
 
-    pub(super) fn with_remedy(mut self, remedy: &str) -> Self {
-        self.text = format!("{} {remedy}", self.text);
+    fn with_remedy(mut self, remedy: &str) -> Self {
         self.parts.remedy = Some(remedy.to_owned());
-        self
+        self.complete()
     }
 }
 
 fn alarm(report: &Report, alarm: &Alarm) -> Problem {
-    let about = |effect| {
+    let about = |effect: &str| {
         let text = format!(
             "{} alarm of member {}: {effect}",
             alarm.alarm,
@@ -159,12 +169,35 @@ fn alarm(report: &Report, alarm: &Alarm) -> Problem {
     let fills_quota = report.database.quota_bytes.is_some_and(|quota| {
         u128::from(report.database.in_use_bytes) * 100 >= u128::from(quota) * u128::from(QUOTA_ROOM_PERCENT)
     });
-    match alarm.alarm.as_str() {
-        "NOSPACE" if has_full_disk && !fills_quota => about("puts are refused, and a disk is full.")
-            .with_remedy("Delete other files, enlarge the disk, or delete keys and compact."),
-        "NOSPACE" => about("puts are refused. Delete keys, compact, or raise the quota."),
-        _ => about("requests are refused until it is disarmed."),
+    let problem = match alarm.alarm.as_str() {
+        "NOSPACE" if has_full_disk && !fills_quota => {
+            about("puts are refused, and a disk is full.").with_remedy(DISK_ALARM_REMEDY)
+        }
+        "NOSPACE" => {
+            about(&format!("puts are refused.{}", largest_prefix(report))).with_remedy(QUOTA_ALARM_REMEDY)
+        }
+        _ => return about("requests are refused until it is disarmed."),
+    };
+    Problem {
+        link: Some(NOSPACE_LINK.to_owned()),
+        ..problem
     }
+}
+
+/// Returns a space and a sentence about what fills the database, or nothing if key names are hidden. If the
+/// prefix has a small share, history takes the rest.
+fn largest_prefix(report: &Report) -> String {
+    let database = &report.database;
+    let Some(largest) = &database.largest_prefix else {
+        return String::new();
+    };
+    format!(
+        " The largest {} is {}, with {} of the {} in use, not counting its history.",
+        if largest.is_prefix { "prefix" } else { "key" },
+        largest.name,
+        bytes(largest.bytes),
+        bytes(database.in_use_bytes)
+    )
 }
 
 fn contact(report: &Report, member: &Member, name: &str) -> Option<Problem> {
@@ -180,12 +213,15 @@ fn contact(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     let dials_in =
         (report.one_way_links.iter()).any(|link| link.from_id == member.id && link.to_id == report.member_id);
     (!dials_in).then(|| {
-        Problem::about(
-            ProblemKind::Unreachable,
-            &member.id,
-            format!("Member {name} is unreachable."),
-        )
+        let (why, remedy) = dial_cause(member).explain(false);
+        let text = format!("Member {name} is unreachable: {why}.");
+        Problem::about(ProblemKind::Unreachable, &member.id, text).with_remedy(remedy)
     })
+}
+
+/// Returns why the reporting member cannot dial `member`.
+fn dial_cause(member: &Member) -> Cause {
+    member.dial_error.as_deref().map_or(Cause::Unknown, Cause::of)
 }
 
 fn disk_speed(member: &Member, name: &str) -> Option<Problem> {
@@ -249,9 +285,11 @@ fn one_way_links(report: &Report) -> impl Iterator<Item = Problem> {
     report.one_way_links.iter().map(|link| {
         let (from, to) = (report.name_of(&link.from_id), report.name_of(&link.to_id));
         let text = format!("One-way link: member {from} can dial {to}, but {to} cannot dial {from}.");
-        let remedy =
-            format!("Check the peer URL of {from}, its certificate, and the firewall and DNS between them.");
-        Problem::about(ProblemKind::OneWayLink, &link.from_id, text).with_remedy(&remedy)
+        // Only the member whose dial fails knows the error.
+        let dialed = (report.members.iter())
+            .find(|member| member.id == link.from_id && link.to_id == report.member_id);
+        let (_, remedy) = dialed.map_or(Cause::Unknown, dial_cause).explain(true);
+        Problem::about(ProblemKind::OneWayLink, &link.from_id, text).with_remedy(remedy)
     })
 }
 
@@ -280,12 +318,7 @@ pub fn expiry(report: &Report, expiry_ms: u64) -> Option<NearExpiry> {
 fn peer_certificate(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     let NearExpiry { when, has_expired } = expiry(report, member.certificate_expiry_ms?)?;
     let text = format!("A certificate of member {name} {when}.");
-    let remedy = "Renew it; that member's status names the file.";
-    Some(
-        Problem::about(ProblemKind::Certificate, &member.id, text)
-            .with_remedy(remedy)
-            .critical_if(has_expired),
-    )
+    Some(Problem::about(ProblemKind::Certificate, &member.id, text).critical_if(has_expired))
 }
 
 fn own_certificates(report: &Report) -> impl Iterator<Item = Problem> {
@@ -312,7 +345,10 @@ fn own_certificates(report: &Report) -> impl Iterator<Item = Problem> {
 fn quota(report: &Report) -> Option<Problem> {
     let in_use = u128::from(report.database.in_use_bytes);
     let percent = (in_use * 100).checked_div(report.database.quota_bytes?.into())?;
-    let text = format!("The database uses {percent}% of its quota.");
+    let text = format!(
+        "The database uses {percent}% of its quota.{}",
+        largest_prefix(report)
+    );
     (percent >= QUOTA_PERCENT).then(|| Problem::new(ProblemKind::Quota, Some(&report.member_id), text))
 }
 
@@ -367,7 +403,7 @@ fn backup(report: &Report) -> Option<Problem> {
         Some(time) => report.time_ms.saturating_sub(time) / 1000 > interval.saturating_mul(BACKUP_INTERVALS),
         None => report.backup.scheduled_failures > 0,
     };
-    let text = "The scheduled backup is overdue. The log has the cause.";
+    let text = "The scheduled backup is overdue.";
     is_overdue.then(|| Problem::new(ProblemKind::Backup, Some(&report.member_id), text))
 }
 
@@ -402,7 +438,7 @@ fn archive(report: &Report) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::{Archive, Certificate, Link, Quotas, Stall};
+    use super::super::report::{Archive, Certificate, Link, Quotas, Row, Stall};
     use super::*;
 
     #[test]
@@ -457,7 +493,7 @@ mod tests {
             });
             find(&report, true)
                 .into_iter()
-                .map(|problem| problem.text)
+                .map(|problem| problem.parts.symptom)
                 .collect::<Vec<_>>()
         };
         assert!(texts(0).is_empty());
@@ -465,9 +501,9 @@ mod tests {
             texts(1),
             [
                 "Member a1 is 1000 entries behind.",
+                "The scheduled backup is overdue.",
+                "The changes of the last 5 min cannot be restored from the archive.",
                 "The database uses 80% of its quota.",
-                "The scheduled backup is overdue. The log has the cause.",
-                "The changes of the last 5 min cannot be restored from the archive."
             ]
         );
     }
@@ -544,6 +580,31 @@ mod tests {
             };
             assert_eq!(alarm(&report, &raised).text.contains("quota"), advises_quota);
         }
+    }
+
+    #[test]
+    fn the_advice_for_nospace_has_both_steps_the_end_of_the_alarm_and_the_largest_prefix() {
+        let mut report = Report::default();
+        report.database.largest_prefix = Some(Row {
+            name: "/events/".to_owned(),
+            is_prefix: true,
+            ..Row::default()
+        });
+        let raised = Alarm {
+            member_id: "a1".to_owned(),
+            alarm: "NOSPACE".to_owned(),
+        };
+        let text = alarm(&report, &raised).text;
+        let end = format!("clears by itself below {QUOTA_ROOM_PERCENT}%");
+        for part in [
+            "largest prefix is /events/",
+            "and then run `kelson compact latest`",
+            &end,
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
+        report.hide_keys();
+        assert!(!alarm(&report, &raised).text.contains("/events/"));
     }
 
     #[test]

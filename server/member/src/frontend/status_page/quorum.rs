@@ -1,87 +1,71 @@
-//! The problems that depend on how many voters this member reaches: it is unable to serve, or one more
-//! failure would lose the quorum.
+//! The problems that depend on how many voters this member reaches: it has no quorum, it is unable to serve
+//! for another reason, or one more failure would lose the quorum.
 //!
 //! A member cannot tell whether voters that it does not reach are down. Even a refused connection can come
-//! from a firewall while they serve. So it never declares the quorum lost, and never points to a recovery.
+//! from a firewall while they serve. So it never declares the cluster's quorum lost, and never advises a
+//! recovery.
 
-use super::report::{Problem, Report};
+use std::time::Duration;
+
+use kelson_raft::node::{InabilityCause, Reach};
+
+use super::report::Problem;
 use super::units::seconds;
 use crate::api::services::ServiceContext;
 use crate::base::problem_kind::ProblemKind;
 
-/// The voters of the cluster, as this member sees them.
-#[derive(Clone, Copy, Debug)]
-struct Voters {
-    all: usize,
-    /// Those that this member is connected to, including itself if it votes.
-    reached: usize,
+/// Time from which an inability to serve is a fault, although the member reaches a quorum. With the default
+/// timers, a leader that cannot serve has been replaced by then.
+const UNABLE_FAULT_AFTER: Duration = Duration::from_secs(10);
+
+/// Returns the problems of this member, whose id is `member_id`.
+pub(super) fn problems(context: &ServiceContext, member_id: &str, reach: Reach) -> Vec<Problem> {
+    let moves_clients = context.shared.failover.is_enabled();
+    let unable = (context.node.inability()).map(|state| {
+        unable_to_serve(
+            member_id,
+            state.cause,
+            state.since.elapsed(),
+            reach,
+            moves_clients,
+        )
+    });
+    unable.into_iter().chain(quorum_at_risk(reach)).collect()
 }
 
-impl Voters {
-    fn of(report: &Report) -> Self {
-        let voters = || report.members.iter().filter(|member| member.is_voter());
-        Self {
-            all: voters().count(),
-            reached: voters().filter(|voter| voter.is_connected).count(),
-        }
+/// Returns the problem that this member has been unable to serve for `lasted`.
+fn unable_to_serve(
+    member_id: &str,
+    cause: InabilityCause,
+    lasted: Duration,
+    reach: Reach,
+    moves_clients: bool,
+) -> Problem {
+    let unable = format!(
+        "Unable to serve for {}, because {cause}.",
+        seconds(lasted.as_secs())
+    );
+    if !reach.has_quorum() {
+        let Reach { voters, reached } = reach;
+        let text = format!("No quorum: this member reaches only {reached} of {voters} voters. {unable}");
+        return Problem::new(ProblemKind::NoQuorum, Some(member_id), text);
     }
-
-    fn quorum(self) -> usize {
-        self.all / 2 + 1
-    }
-
-    fn reaches_quorum(self) -> bool {
-        self.reached >= self.quorum()
-    }
-
-    /// Whether a failure has used up the spare voters. A healthy cluster of one or two voters never had any,
-    /// which is its operator's choice and not an incident.
-    fn is_quorum_at_risk(self) -> bool {
-        self.reached == self.quorum() && self.reached < self.all
-    }
-}
-
-/// Returns the problems of this member, whose `report` lists the members.
-pub(super) fn problems(context: &ServiceContext, report: &Report) -> impl Iterator<Item = Problem> + use<> {
-    let voters = Voters::of(report);
-    [unable_to_serve(context, report, voters), quorum_at_risk(voters)]
-        .into_iter()
-        .flatten()
-}
-
-/// Returns the problem that this member is unable to serve. It is not critical, because its cause is reported
-/// as a problem of its own.
-fn unable_to_serve(context: &ServiceContext, report: &Report, voters: Voters) -> Option<Problem> {
-    let state = context.node.inability()?;
-    let effect = match context.shared.failover.is_enabled() {
-        _ if !voters.reaches_quorum() => {
-            &format!("It reaches only {} of {} voters.", voters.reached, voters.all)
-        }
+    let effect = match moves_clients {
         true => "It sends etcd's Go client to other members.",
         false => "Its clients wait until they time out.",
     };
-    let text = format!(
-        "Unable to serve for {}, because {}. {effect}",
-        seconds(state.since.elapsed().as_secs()),
-        state.cause
-    );
-    let problem = Problem::new(ProblemKind::UnableToServe, Some(&report.member_id), text);
-    Some(problem.with_remedy(remedy(voters)))
+    Problem::new(
+        ProblemKind::UnableToServe,
+        Some(member_id),
+        format!("{unable} {effect}"),
+    )
+    .critical_if(lasted >= UNABLE_FAULT_AFTER)
 }
 
-fn remedy(voters: Voters) -> &'static str {
-    if voters.reaches_quorum() {
-        "Repair its links or its disk. Meanwhile, point other kinds of client at another member."
-    } else {
-        "Either the others are down, or they are cut off from this member and may be serving. Check them on their own \
-         machines, or run `kelson doctor` with all endpoints. Start any that are down, and keep this member's data."
-    }
-}
-
-fn quorum_at_risk(voters: Voters) -> Option<Problem> {
-    let Voters { all, reached } = voters;
-    voters.is_quorum_at_risk().then(|| {
-        let text = format!("Only {reached} of {all} voters are reachable from here, so one more failure would lose the quorum.");
+fn quorum_at_risk(reach: Reach) -> Option<Problem> {
+    let Reach { voters, reached } = reach;
+    reach.is_quorum_at_risk().then(|| {
+        let text = format!("Only {reached} of {voters} voters are reachable from here, so one more failure would lose the quorum.");
         Problem::new(ProblemKind::QuorumAtRisk, None, text)
     })
 }
@@ -89,23 +73,33 @@ fn quorum_at_risk(voters: Voters) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::problem_kind::Severity::{Advice, Fault};
 
-    fn voters(all: usize, reached: usize) -> Voters {
-        Voters { all, reached }
-    }
-
-    #[test]
-    fn only_the_loss_of_the_last_spare_voter_is_a_risk() {
-        let sizes = (1..=5).flat_map(|all| (1..=all).map(move |reached| (reached, all)));
-        let at_risk = sizes.filter(|(reached, all)| quorum_at_risk(voters(*all, *reached)).is_some());
-        assert_eq!(at_risk.collect::<Vec<_>>(), [(2, 3), (3, 4), (3, 5)]);
+    fn unable(voters: usize, reached: usize, seconds: u64) -> Problem {
+        let (lasted, reach) = (Duration::from_secs(seconds), Reach { voters, reached });
+        unable_to_serve("a1", InabilityCause::NoLeader, lasted, reach, true)
     }
 
     #[test]
     fn a_member_is_told_to_repair_itself_only_if_it_reaches_a_quorum() {
-        for (all, reached) in [(2, 1), (3, 1), (4, 2), (5, 2)] {
-            assert!(remedy(voters(all, reached)).starts_with("Either the others are down"));
-            assert!(remedy(voters(all, reached + 1)).starts_with("Repair its links"));
+        for (voters, reached) in [(2, 1), (3, 1), (4, 2), (5, 2)] {
+            assert!(
+                unable(voters, reached, 0)
+                    .remedy()
+                    .starts_with("Either the others are down")
+            );
+            assert!(
+                unable(voters, reached + 1, 0)
+                    .remedy()
+                    .starts_with("Repair its links")
+            );
         }
+    }
+
+    #[test]
+    fn an_inability_is_a_fault_at_once_without_a_quorum_and_otherwise_once_it_lasts() {
+        let severities =
+            [(1, 0), (3, 9), (3, 10)].map(|(reached, seconds)| unable(3, reached, seconds).severity);
+        assert_eq!(severities, [Fault, Advice, Fault]);
     }
 }

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::problem_kind::ProblemKind;
+use crate::base::problem_kind::{ProblemKind, Severity};
 
 /// Most members, most alarms, and most one-way links in a report.
 pub(super) const MEMBERS_MAX: usize = 64;
@@ -65,6 +65,10 @@ pub struct Report {
     pub keys_hidden: bool,
     pub keys: Breakdown,
     pub writes: Breakdown,
+    /// The Range and RangeStream calls of this member. Its bytes are those of the responses.
+    #[serde(default)]
+    pub reads: Breakdown,
+    /// The time that `writes` and `reads` cover.
     pub writes_seconds: u64,
     pub watchers: Watchers,
     pub slow_requests: SlowRequests,
@@ -100,7 +104,8 @@ impl Report {
     /// spell out a name.
     pub(crate) fn hide_keys(&mut self) {
         self.keys_hidden = true;
-        (self.keys, self.writes) = Default::default();
+        (self.keys, self.writes, self.reads) = Default::default();
+        self.database.largest_prefix = None;
         let quotas = &mut self.quotas;
         (quotas.prefix_rules, quotas.is_used_by_kubernetes) = (None, false);
         quotas.prefixes.iter_mut().for_each(|usage| usage.prefix = None);
@@ -118,9 +123,11 @@ impl Report {
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Problem {
-    /// Whether clients are being refused, or a member is failing.
+    #[serde(default)]
+    pub severity: Severity,
+    /// Whether it is a fault because of which clients are refused, or a member is failing.
     pub is_critical: bool,
-    /// The whole message, with the remedy if there is one.
+    /// The whole message, with the remedy.
     pub text: String,
     /// The parts of `text`.
     pub parts: ProblemParts,
@@ -130,12 +137,34 @@ pub struct Problem {
     pub member_id: Option<String>,
     /// What tells it from others of its kind and member, such as a prefix.
     pub subject: Option<String>,
+    /// The path of the page in the manual that covers it.
+    #[serde(default)]
+    pub link: Option<String>,
 }
 
 impl Problem {
     /// Returns the kind, or `None` if another release has sent a label that this one does not know.
     pub fn kind(&self) -> Option<ProblemKind> {
         ProblemKind::named(&self.kind)
+    }
+
+    /// Takes the severity, the remedy and the link from the problem's kind, where it has none of its own.
+    pub fn complete(mut self) -> Self {
+        let kind = self.kind();
+        if self.is_critical || kind.is_some_and(|kind| kind.severity() == Severity::Fault) {
+            self.severity = Severity::Fault;
+        }
+        if let Some(kind) = kind {
+            self.parts.remedy.get_or_insert_with(|| kind.remedy().to_owned());
+            self.link.get_or_insert_with(|| kind.link().to_owned());
+        }
+        self.text = format!("{} {}", self.parts.symptom, self.remedy());
+        self
+    }
+
+    /// Returns what to do about it.
+    pub fn remedy(&self) -> &str {
+        self.parts.remedy.as_deref().unwrap_or("See that member's log.")
     }
 }
 
@@ -144,7 +173,7 @@ impl Problem {
 pub struct ProblemParts {
     /// What is wrong.
     pub symptom: String,
-    /// What to do about it. It is `None` for the kinds for which the doctor has advice of its own.
+    /// What to do about it.
     pub remedy: Option<String>,
     /// Whether `symptom` names the member at fault.
     pub names_member: bool,
@@ -318,6 +347,9 @@ pub struct Database {
     /// The id of the key that encrypts new data.
     pub encryption_key: Option<String>,
     pub is_converting: bool,
+    /// The prefix or key with the most bytes of live keys; `None` if keys are hidden.
+    #[serde(default)]
+    pub largest_prefix: Option<Row>,
 }
 
 /// What keeps the reporting member's database below its quota.

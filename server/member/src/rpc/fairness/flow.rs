@@ -52,8 +52,34 @@ impl Connection {
         }
     }
 
+    /// Returns the record of the client that sends a request on this connection as `user`.
+    fn client(&self, user: Option<&Arc<str>>, clients: &Clients) -> Arc<Client> {
+        let name = user.or(self.common_name.as_ref()).cloned();
+        clients.get(
+            name.map_or(Identity::Address(self.address), Identity::Name),
+            self.address,
+        )
+    }
+
     pub(super) fn last_user(&self) -> Option<Arc<str>> {
         self.last.lock().as_ref()?.user.clone()
+    }
+}
+
+/// The reported load of one client. Unlike a [`Flow`], it has no place in any queue.
+#[derive(Debug, Default)]
+pub(crate) struct Account(Option<Arc<Client>>);
+
+impl Account {
+    pub(super) fn of(connection: &Connection, user: Option<&Arc<str>>, clients: &Clients) -> Self {
+        Self(Some(connection.client(user, clients)))
+    }
+
+    /// Adds `bytes` to the load by which the client is ranked.
+    pub(crate) fn add_load(&self, bytes: u64) {
+        if let Some(client) = &self.0 {
+            client.add_load(bytes);
+        }
     }
 }
 
@@ -77,13 +103,11 @@ impl Flow {
         let last = match &mut *last {
             Some(last) if last.user.as_ref() == user => last,
             other => {
-                let name = user.or(connection.common_name.as_ref()).cloned();
-                let identity = name.map_or(Identity::Address(connection.address), Identity::Name);
                 let known = other.as_ref().map(|last| last.connection_number);
                 other.insert(LastRequest {
                     connection_number: known.unwrap_or_else(|| clients.next_connection_number()),
                     user: user.cloned(),
-                    client: clients.get(identity, connection.address),
+                    client: connection.client(user, clients),
                 })
             }
         };
@@ -102,6 +126,11 @@ impl Flow {
     /// Returns its place in a [`FairQueue`](super::FairQueue).
     pub(crate) fn key(&self) -> FlowKey {
         self.0.as_ref().map_or((0, 0), |parts| parts.key)
+    }
+
+    /// Returns the account of its client.
+    pub(crate) fn account(&self) -> Account {
+        Account(self.0.as_ref().map(|parts| parts.client.clone()))
     }
 
     /// Adds `bytes` to the load by which its client is ranked.

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) use self::backlog::{BACKLOG_BYTES_MAX, Backlog, Held, Waiter};
 use self::clients::Clients;
 pub(crate) use self::clients::{ClientLoad, Counts};
-pub(crate) use self::flow::{Connection, Flow, Unread};
+pub(crate) use self::flow::{Account, Connection, Flow, Unread};
 pub(crate) use self::gate::{Gate, Patience, Permit, Slots};
 pub(crate) use self::queue::{FairQueue, FlowKey};
 pub(crate) use self::window::Window;
@@ -115,6 +115,15 @@ impl Fairness {
             return Flow::NONE;
         }
         Flow::of(connection, user, &self.clients)
+    }
+
+    /// Returns the account of a stream on `connection` that `user` has opened. It counts nothing if fairness
+    /// is off.
+    pub(crate) fn account(&self, connection: &Connection, user: Option<&Arc<str>>) -> Account {
+        match self.is_enabled.load(Ordering::Relaxed) {
+            true => Account::of(connection, user, &self.clients),
+            false => Account::default(),
+        }
     }
 
     /// Returns the present figures.

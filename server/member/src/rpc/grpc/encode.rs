@@ -98,6 +98,15 @@ impl ReplyBody {
         }
     }
 
+    /// Calls `count` with the size of each frame of a stream, when it is sent. Any other body is unchanged.
+    pub(crate) fn on_stream_frame(self, count: impl Fn(usize) + Send + 'static) -> Self {
+        let state = match self.0 {
+            State::Stream(source, meter) => State::Stream(Box::new(Counted { source, count }), meter),
+            state => state,
+        };
+        Self(state, self.1, self.2)
+    }
+
     /// Has `meter` count what goes out, and the end of the call.
     pub fn metered(self, meter: Option<CallMeter>) -> Self {
         let Some(meter) = meter else { return self };
@@ -146,6 +155,22 @@ trait FrameSource: Send {
     /// Returns the next frame, and the number of messages that begin in it. `Ready(None)`: the stream has
     /// ended well.
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(Bytes, usize), ClientError>>>;
+}
+
+/// See [`ReplyBody::on_stream_frame`].
+struct Counted<F> {
+    source: Box<dyn FrameSource>,
+    count: F,
+}
+
+impl<F: Fn(usize) + Send> FrameSource for Counted<F> {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(Bytes, usize), ClientError>>> {
+        let polled = self.source.poll_frame(cx);
+        if let Poll::Ready(Some(Ok((frame, _)))) = &polled {
+            (self.count)(frame.len());
+        }
+        polled
+    }
 }
 
 /// The reply of a unary call: one encoded message from [`encode`].

@@ -1,71 +1,81 @@
-// The page's state: polls the report, handles the login, and keeps the selected prefix in the URL's fragment.
+// The page's state: polls the report, tracks its age, and handles the login.
 
+import * as api from "./api.js";
 import { chart } from "./chart.js";
-import { update } from "./dom.js";
-import { clock } from "./format.js";
+import { byId, keepingFocus, update } from "./dom.js";
+import { sentence } from "./format.js";
+import * as prefix from "./prefix.js";
+import { notice, verdict } from "./verdict.js";
 import * as views from "./views.js";
 
 /** The member takes a sample this often. */
 const POLL_MS = 2000;
-/** Longer than the member's own timeout for a login without a quorum, so that its error is shown. */
-const TIMEOUT_MS = 10_000;
-/** The token's name in session storage, which belongs to one tab and origin, and is never sent by itself. */
-const TOKEN = "kelson-token";
+/** Time after which the page says that the member does not respond, although it keeps waiting. */
+const OVERDUE_MS = 3000;
+/** The age is shown in whole seconds. */
+const AGE_TICK_MS = 1000;
 const SECTIONS = [
-  "identity", "health", "tiles", "members", "elections", "crumbs", "keys", "writes", "clients", "watchers", "slow",
+  "identity", "tiles", "members", "elections", "crumbs", "keys", "writes", "reads", "clients", "watchers", "slow",
   "footer",
 ];
 const CHARTS = { rate: views.RATE_CHART, latency: views.LATENCY_CHART };
 
-const byId = (id) => document.getElementById(id);
-
 let report = null;
+/** When `report` arrived, by the browser's clock, which can differ from the member's. */
+let receivedMs = 0;
+/** The response to the newest request, if that has failed or is overdue. */
+let failure = null;
 let pointer = null;
 let isPaused = false;
 let timer = 0;
 /** Counts refreshes, so that a response that was overtaken is ignored. */
 let generation = 0;
 
-/** Returns the status and the JSON of a response; status 0 if there is none. */
-async function call(path, options) {
-  try {
-    const response = await fetch(path, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) });
-    return { status: response.status, body: await response.json() };
-  } catch {
-    return { status: 0, body: { error: "The member does not respond" } };
-  }
-}
-
 async function refresh() {
   clearTimeout(timer);
   const own = ++generation;
-  const token = sessionStorage.getItem(TOKEN);
-  const prefix = new URLSearchParams(location.hash.slice(1)).get("prefix") ?? "";
-  const headers = token ? { authorization: `Bearer ${token}` } : {};
-  const { status, body } = await call(`status/json?${new URLSearchParams({ prefix })}`, { headers });
+  timer = setTimeout(showOverdue, OVERDUE_MS);
+  const response = await api.fetchReport(prefix.selected());
   if (own !== generation) return;
-  if (status === 401 || status === 403) {
-    const expired = token ? "The session has ended. Log in again." : "";
-    showLogin(status === 403 ? "This user does not have the root role." : expired);
-    return;
-  }
-  if (status === 200) report = body;
-  showReport(status === 200 ? null : body.error);
+  clearTimeout(timer);
+  if (response.status === 403) return showLogin("This user does not have the root role.");
+  if (response.status === 401) return showLogin(api.hasToken() ? "The session has ended. Log in again." : "");
+  if (prefix.fallBack(response, report?.keys.prefix ?? "")) return refresh();
+  failure = response.status === 200 ? null : response;
+  if (failure === null) [report, receivedMs] = [response.body, Date.now()];
   if (!isPaused && !document.hidden) timer = setTimeout(refresh, POLL_MS);
+  keepingFocus(showReport);
 }
 
-function showReport(error) {
+function showOverdue() {
+  failure ??= api.NO_RESPONSE;
+  showVerdict();
+}
+
+function showReport() {
   byId("login").hidden = true;
-  byId("notice").hidden = error === null;
-  byId("notice").textContent = error && `${error}.${report ? ` The data below is from ${clock(report.time_ms)}.` : ""}`;
   byId("report").hidden = byId("pause").hidden = report === null;
-  byId("report").classList.toggle("stale", error !== null);
-  byId("logout").hidden = sessionStorage.getItem(TOKEN) === null;
+  byId("logout").hidden = !api.hasToken();
+  showVerdict();
   if (report === null) return;
-  const problems = report.problems.length > 0 ? `(${report.problems.length}) ` : "";
-  document.title = `${error === null ? problems : "(stale) "}${report.name} · Kelson status`;
   for (const id of SECTIONS) update(byId(id), views[id](report));
+  prefix.render();
   drawCharts();
+}
+
+/** Shows the banners and the title. It also runs between responses, so that the age of the data advances. */
+function showVerdict() {
+  byId("notice").hidden = failure === null;
+  update(byId("notice"), failure && notice(failure, report));
+  if (report === null) return;
+  const ageMs = Date.now() - receivedMs;
+  // A hidden tab, or a computer that has slept, has old data without any failure.
+  const isStale = failure !== null || (!isPaused && ageMs >= POLL_MS + OVERDUE_MS);
+  const staleness = isPaused ? "Paused" : isStale ? "Not current" : null;
+  byId("report").classList.toggle("stale", isStale);
+  update(byId("health"), verdict(report, staleness, ageMs));
+  const mark = staleness?.toLowerCase() ?? report.problems.length;
+  document.title = `${mark ? `(${mark}) ` : ""}${report.name} · Kelson status`;
 }
 
 function drawCharts() {
@@ -82,9 +92,9 @@ function drawCharts() {
 function showLogin(message) {
   clearTimeout(timer);
   generation++;
-  report = null;
-  sessionStorage.removeItem(TOKEN);
-  for (const id of [...SECTIONS, ...Object.keys(CHARTS)]) update(byId(id));
+  report = failure = null;
+  api.forgetToken();
+  for (const id of ["health", "notice", "prefix-error", ...SECTIONS, ...Object.keys(CHARTS)]) update(byId(id));
   update(byId("identity"), views.identity(null));
   for (const id of ["report", "notice", "pause", "logout"]) byId(id).hidden = true;
   document.title = "Kelson status";
@@ -96,17 +106,13 @@ function showLogin(message) {
 byId("login").addEventListener("submit", async (event) => {
   event.preventDefault();
   const { user, password } = event.target.elements;
-  const login = JSON.stringify({ name: user.value, password: password.value });
+  const pending = api.logIn(user.value, password.value);
   password.value = "";
   byId("login-error").textContent = "";
-  const headers = { "content-type": "application/json" };
-  const { status, body } = await call("status/login", { method: "POST", headers, body: login });
-  if (status !== 200) {
-    byId("login-error").textContent = status === 401 ? "Wrong user or password." : body.error;
-    return;
-  }
-  if (body.token !== null) sessionStorage.setItem(TOKEN, body.token);
-  refresh();
+  const { status, body } = await pending;
+  // If the member waits, the next report says why, and the form returns once the member serves.
+  if (status === 200 || body.reason) refresh();
+  else byId("login-error").textContent = status === 401 ? "Wrong user or password." : sentence(body.error);
 });
 
 byId("logout").addEventListener("click", () => showLogin(""));
@@ -116,12 +122,7 @@ byId("pause").addEventListener("click", (event) => {
   event.target.textContent = isPaused ? "Resume" : "Pause";
   event.target.classList.toggle("primary", isPaused);
   refresh();
-});
-
-byId("jump").addEventListener("submit", (event) => {
-  event.preventDefault();
-  location.hash = views.fragmentOf(event.target.elements.prefix.value);
-  event.target.reset();
+  showVerdict();
 });
 
 for (const id of Object.keys(CHARTS)) {
@@ -135,9 +136,11 @@ for (const id of Object.keys(CHARTS)) {
   });
 }
 
-window.addEventListener("hashchange", refresh);
+prefix.onSelect(refresh);
 window.addEventListener("resize", drawCharts);
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && !isPaused && byId("login").hidden) refresh();
+  showVerdict();
 });
+setInterval(showVerdict, AGE_TICK_MS);
 refresh();

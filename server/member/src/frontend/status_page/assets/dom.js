@@ -1,5 +1,7 @@
 // Builds and updates elements. A string always becomes a text node, so no data is ever parsed as markup.
 
+export const byId = (id) => document.getElementById(id);
+
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (value !== undefined) element.setAttribute(name, value);
@@ -26,6 +28,17 @@ export function svg(tag, attributes = {}, ...children) {
 /** Gives `parent` these children. It changes only what differs, which keeps the selection, focus and scroll position. */
 export function update(parent, ...children) {
   patchChildren(parent, html("div", {}, children));
+}
+
+/**
+ * Runs `change`. If that removes the focused element from a list, which is marked by `tabindex="-1"`, the focus goes to
+ * the list's first link or to the list itself, and not back to the top of the page.
+ */
+export function keepingFocus(change) {
+  const focused = document.activeElement;
+  const list = focused?.closest("[tabindex='-1']");
+  change();
+  if (list && !focused.isConnected) (list.querySelector("a") ?? list).focus({ preventScroll: true });
 }
 
 function patchChildren(parent, model) {

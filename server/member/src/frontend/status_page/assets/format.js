@@ -11,6 +11,9 @@ export const percent = (part, whole) => `${((100 * part) / (whole || 1)).toFixed
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 
+/** Makes a sentence of an error, which begins in lower case. A service's name, as in `etcdserver:`, keeps its spelling. */
+export const sentence = (text) => `${text.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase()).replace(/\.$/, "")}.`;
+
 export const bytes = orDash((value) => {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(1, value)) / 10));
   const scaled = value / 1024 ** power;

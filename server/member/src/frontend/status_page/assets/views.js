@@ -2,6 +2,7 @@
 
 import { html } from "./dom.js";
 import { bytes, clock, count, micros, percent, plural, rate, seconds } from "./format.js";
+import { fragmentOf } from "./prefix.js";
 
 const code = (text) => html("code", {}, text);
 const muted = (...text) => html("span", { class: "muted" }, text);
@@ -11,9 +12,6 @@ const badge = (tone, text) => html("span", { class: `badge ${tone}` }, text);
 const bar = (tone, value, max) => html("progress", { class: tone, value, max: max || 1 });
 const heading = (title, detail) => html("h2", {}, title, " ", html("small", {}, detail));
 const ago = (report, time) => `${seconds((report.time_ms - time) / 1000)} ago`;
-
-/** Returns the fragment that selects `prefix`. */
-export const fragmentOf = (prefix) => `#${new URLSearchParams({ prefix })}`;
 
 /** Returns a table. A column is `[title, style, cell, labeled]`; on a narrow screen, a labeled cell repeats its title. */
 function table(style, rows, columns) {
@@ -38,17 +36,6 @@ export function identity(report) {
     html("h1", {}, report.name || report.member_id),
     note(`Kelson ${report.version} · cluster ${report.cluster_id} · up ${seconds(report.uptime_seconds)}`),
   ];
-}
-
-export function health({ problems, members }) {
-  const banner = (tone, title, text) => html("p", { class: `banner ${tone}` }, html("strong", {}, title), " ", text);
-  if (problems.length === 0) {
-    const connected = members.length === 1 ? "one member" : `all ${members.length} members connected`;
-    return banner("good", "Healthy", `A leader, ${connected}, no alarms.`);
-  }
-  return problems.map(({ is_critical, text }) =>
-    is_critical ? banner("critical", "Critical", text) : banner("warning", "Warning", text),
-  );
 }
 
 const tile = (title, figure, ...rest) =>
@@ -117,7 +104,7 @@ export function members(report) {
   // Highlights a value if the member has a problem of that kind.
   const judged = (member, kind, text) => {
     const problem = report.problems.find((problem) => problem.kind === kind && problem.member_id === member.id);
-    return problem ? badge(problem.is_critical ? "critical" : "warning", text) : text;
+    return problem ? badge(problem.severity === "fault" ? "critical" : "warning", text) : text;
   };
   const fsync = (member) =>
     member.stall ? badge("critical", "stalled") : judged(member, "slow_disk", micros(member.fsync_us));
@@ -191,11 +178,11 @@ function breakdown(data, field, tone, columns) {
   const other = { count: data.other_count, bytes: data.other_bytes };
   const name = (row) => {
     if (row === other) return muted("All others");
-    const text = code(row.name.slice(data.prefix.length) || row.name);
+    const text = row.name === "" ? "All keys" : code(row.name.slice(data.prefix.length) || row.name);
     return row.is_prefix && row.name !== data.prefix ? html("a", { href: fragmentOf(row.name) }, text) : text;
   };
   const label = (row) => [name(row), bar(row === other ? "neutral" : tone, row[field], data[field])];
-  const rows = other.count > 0 ? [...data.rows, other] : data.rows;
+  const rows = other[field] > 0 ? [...data.rows, other] : data.rows;
   return html("div", { class: "scroll" }, table("", rows, [["Prefix or key", "wide", label], ...columns]));
 }
 
@@ -207,12 +194,18 @@ export function keys({ keys: data, keys_hidden: isHidden }) {
     heading("Size by prefix", `${plural(data.count, "key")}, ${bytes(data.bytes)} without history`),
     data.count === 0
       ? empty("No keys here.")
-      : breakdown(data, "bytes", "reads", [
+      : breakdown(data, "bytes", "good", [
           ["Keys", "number", (row) => count(row.count)],
           ["Size", "number", (row) => bytes(row.bytes)],
         ]),
   ];
 }
+
+/** Returns the columns of a table by prefix whose sample covers `span` seconds. */
+const rateColumns = (title, span) => [
+  [title, "number", (row) => rate(row.count / span)],
+  ["Bytes/s", "number", (row) => bytes(Math.round(row.bytes / span))],
+];
 
 export function writes({ writes: data, writes_seconds: span, keys_hidden: isHidden }) {
   if (isHidden) return [heading("Written most", "not shown"), empty(HIDDEN)];
@@ -220,21 +213,28 @@ export function writes({ writes: data, writes_seconds: span, keys_hidden: isHidd
     heading("Written most", `whole cluster, sampled over ${seconds(span)}`),
     data.count === 0
       ? empty("No writes here in that time.")
-      : breakdown(data, "count", "writes", [
-          ["Writes/s", "number", (row) => rate(row.count / span)],
-          ["Bytes/s", "number", (row) => bytes(Math.round(row.bytes / span))],
-        ]),
+      : breakdown(data, "count", "writes", rateColumns("Writes/s", span)),
+  ];
+}
+
+export function reads({ reads: data, writes_seconds: span, keys_hidden: isHidden }) {
+  if (isHidden) return [heading("Read most", "not shown"), empty(HIDDEN)];
+  return [
+    heading("Read most", `this member, sampled over ${seconds(span)}`),
+    data.rows.length === 0
+      ? empty("No reads here in that time.")
+      : breakdown(data, "bytes", "reads", rateColumns("Reads/s", span)),
   ];
 }
 
 export function clients({ clients: data }) {
   if (!data) return [heading("Heaviest clients", "not shown"), empty("This member runs with --fairness=false.")];
   return [
-    heading("Heaviest clients", `${plural(data.waits, "wait")} and ${plural(data.refusals, "refusal")} since this member started`),
+    heading("Heaviest clients", `of this member, with ${plural(data.waits, "wait")} and ${plural(data.refusals, "refusal")} since it started`),
     data.heaviest.length === 0
       ? empty("No client has called this member.")
       : table("records", data.heaviest, [
-          ["Client", "short", (row) => [muted(`#${row.number} `), client(row)].flat()],
+          ["Client", "client", (row) => [muted(`#${row.number} `), client(row)].flat()],
           ["Load", "number", (row) => `${bytes(row.load_bytes_per_second)}/s`, true],
           ["Waits", "number", (row) => count(row.waits), true],
           ["Mean wait", "number", (row) => micros(row.waits === 0 ? null : Math.round(row.waited_us / row.waits)), true],
@@ -253,7 +253,7 @@ export function watchers({ watchers: { total, slow, slowest } }) {
       : table("records", slowest, [
           ["State", "short", state],
           ["Revisions behind", "number", (watcher) => count(watcher.revisions_behind), true],
-          ["Client", "short", client],
+          ["Client", "client", client],
           ["Range", "wide", (watcher) => code(watcher.range)],
         ]),
   ];
@@ -270,7 +270,7 @@ export function slow(report) {
   const rows = table("records", recent, [
     ["When", "short", (call) => html("span", { title: clock(call.time_ms) }, ago(report, call.time_ms))],
     ["Took", "number", (call) => html("b", {}, micros(call.took_us))],
-    ["Client", "short", client],
+    ["Client", "client", client],
     ["Request", "wide", request],
     ["In", "number", (call) => bytes(call.request_bytes), true],
     ["Out", "number", (call) => bytes(call.response_bytes), true],

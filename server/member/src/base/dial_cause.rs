@@ -1,18 +1,18 @@
-//! Why a connection fails, as its error shows, and what to do about that: [`Cause`] for one between members,
-//! and [`endpoint_remedy`] for the doctor's own.
+//! [`Cause`]: why a connection between members fails, as its error shows, and what to do about that. The
+//! status report and `kelson doctor` give the same advice from it.
 
 use kelson_raft::network::release::REFUSAL_WORDS;
 
-use crate::diagnosis::status::client::TOO_OLD_WORDS;
+use super::problem_kind::ProblemKind;
 
 /// What to do about a member whose release is too old.
-pub(super) const TOO_OLD_REMEDY: &str = "Upgrade all members by one release at a time, or stop them all and start them on the \
+pub const TOO_OLD_REMEDY: &str = "Upgrade all members by one release at a time, or stop them all and start them on the \
                                          new release. See docs/upgrades.md.";
 
 /// The kind of a failed dial. The variants are ordered from the most specific to the least. If several
 /// members report different causes for one peer, the doctor shows the most specific one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Cause {
+pub enum Cause {
     OtherCluster,
     OldRelease,
     Certificate,
@@ -47,26 +47,9 @@ const WORDS: [(&str, Cause); 17] = [
     ("(os error ", Cause::Silence),
 ];
 
-/// Returns the remedy for `error`, with which an endpoint gave no report.
-pub(super) fn endpoint_remedy(error: &str) -> &'static str {
-    // The words are those of rustls. An alert is the member's verdict on the doctor's certificate.
-    let has = |words| error.contains(words);
-    if has(TOO_OLD_WORDS) {
-        TOO_OLD_REMEDY
-    } else if has("certificate expired") || has("certificate not valid yet") {
-        "The member runs, but its --cert-file or that file's CA is not valid at this machine's time. Renew it, which needs no \
-         restart, or correct the clock."
-    } else if has("invalid peer certificate") {
-        "The member runs. Check that --cacert is the CA of its --cert-file, and that this names the endpoint's host."
-    } else if has("fatal alert") && Cause::of(error) == Cause::Certificate {
-        "The member runs, but rejects this client. Check that --cert has not expired, and is from a CA in its --trusted-ca-file."
-    } else {
-        "Check that the member runs, and check --endpoints, --cacert, --cert and --user."
-    }
-}
-
 impl Cause {
-    pub(super) fn of(error: &str) -> Self {
+    /// Classifies the text of a failed dial's error.
+    pub fn of(error: &str) -> Self {
         let error = error.to_lowercase();
         let known = WORDS.iter().find(|(words, _)| error.contains(words));
         known.map_or(Self::Unknown, |(_, cause)| *cause)
@@ -74,7 +57,7 @@ impl Cause {
 
     /// Returns the cause as a clause, and the remedy. `is_running` says that the member at fault is known to
     /// run.
-    pub(super) fn explain(self, is_running: bool) -> (&'static str, &'static str) {
+    pub fn explain(self, is_running: bool) -> (&'static str, &'static str) {
         match self {
             Self::OtherCluster => (
                 "a peer URL leads to another cluster",
@@ -99,10 +82,7 @@ impl Cause {
                 "the connection is refused",
                 "Check that the peer URL leads to one of --listen-peer-urls, and check the firewall.",
             ),
-            Self::Refused => (
-                "the connection is refused",
-                "Start it, and check its log and its peer URL. If it is lost for good, see docs/recovery/replace-member.md.",
-            ),
+            Self::Refused => ("the connection is refused", ProblemKind::Unreachable.remedy()),
             Self::Closed => (
                 "the connection is closed without a response",
                 "See the log of the member that is dialed. It does that if only one end uses TLS, or if a certificate lacks \
@@ -116,11 +96,8 @@ impl Cause {
                 "there is no response",
                 "Check its machine, its process and the network. If it is lost for good, see docs/recovery/replace-member.md.",
             ),
-            Self::Unknown if is_running => ("the connection fails", "See the logs of both ends."),
-            Self::Unknown => (
-                "the connection fails",
-                "Start it, and check its log and its peer URL. If it is lost for good, see docs/recovery/replace-member.md.",
-            ),
+            Self::Unknown if is_running => ("the connection fails", ProblemKind::OneWayLink.remedy()),
+            Self::Unknown => ("the connection fails", ProblemKind::Unreachable.remedy()),
         }
     }
 }

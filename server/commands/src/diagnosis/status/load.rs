@@ -1,0 +1,82 @@
+//! [`Load`]: the clients and the reads of one member. Each member knows only its own, so `kelson status` asks
+//! them all.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::client::{NoReport, Reports};
+use super::members::{MEMBERS_MAX, Missing, fetch, fetch_from_member, ids};
+use kelson_member::frontend::status_page::report::{Breakdown, Clients, Member, Report};
+
+/// Time for another member to respond. It is shorter than `--command-timeout`, because the report that has
+/// already arrived waits for it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What loads one member.
+#[derive(Default, Serialize)]
+pub(super) struct Load {
+    pub member_id: String,
+    /// Why the member gave no report. The other fields are empty then.
+    pub error: Option<String>,
+    pub clients: Option<Clients>,
+    pub reads: Breakdown,
+    /// The time that `reads` covers.
+    pub reads_seconds: u64,
+}
+
+impl Load {
+    fn of(report: &Report) -> Self {
+        Self {
+            member_id: report.member_id.clone(),
+            error: None,
+            clients: report.clients.clone(),
+            reads: report.reads.clone(),
+            reads_seconds: report.writes_seconds,
+        }
+    }
+}
+
+/// Returns the load of each member that `first` lists, with the reads below `prefix`. A witness, which has no
+/// clients, is left out unless it has written `first`.
+pub(super) async fn of_all(reports: &Reports, first: &Report, prefix: &str) -> Vec<Load> {
+    let load_of = async |member: &Member| {
+        let asked = timeout(RESPONSE_TIMEOUT, ask(reports, first, member, prefix)).await;
+        let asked = asked.unwrap_or_else(|_| Err(format!("no response within {RESPONSE_TIMEOUT:?}")));
+        asked.unwrap_or_else(|error| Load {
+            member_id: member.id.clone(),
+            error: Some(error),
+            ..Load::default()
+        })
+    };
+    let others = (first.members.iter()).filter(|member| member.id != first.member_id && !member.is_witness);
+    let others = join_all(others.take(MEMBERS_MAX).map(load_of)).await;
+    std::iter::once(Load::of(first)).chain(others).collect()
+}
+
+/// Asks `member` at its advertised URLs, and then looks for it among the given endpoints.
+async fn ask(reports: &Reports, first: &Report, member: &Member, prefix: &str) -> Result<Load, String> {
+    // Waiting for a dead host would delay the report during an incident.
+    if !member.is_connected {
+        return Err("it is unreachable".to_owned());
+    }
+    let is_of_member = |report: &Report| ids(report) == (&first.cluster_id, &member.id);
+    let error = match fetch_from_member(reports, &first.cluster_id, member, prefix).await {
+        Ok((report, _)) if is_of_member(&report) => return Ok(Load::of(&report)),
+        Ok((_, url)) => format!("{url} leads to another cluster"),
+        Err(Missing::Waits(_, wait)) => return Err(NoReport::Waits(wait).to_string()),
+        Err(Missing::Failed(cause)) => cause,
+    };
+    let endpoints = reports.endpoints().iter();
+    let mut responses: FuturesUnordered<_> = endpoints.map(|url| fetch(reports, url, prefix)).collect();
+    while let Some(response) = responses.next().await {
+        if let Some(report) = response.ok().filter(is_of_member) {
+            return Ok(Load::of(&report));
+        }
+    }
+    Err(error)
+}
