@@ -72,6 +72,7 @@ jobs:
         run: |
           test "v$(sed -n 's/^version: //p' deploy/helm/Chart.yaml)" = "$GITHUB_REF_NAME"
           echo "IMAGE=${REGISTRY:?set the repository variable REGISTRY}/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
+          echo "KELSON_MANUAL_URL=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME" >> "$GITHUB_ENV"
       - name: Install the tools
         run: |
           sudo apt-get update
@@ -83,6 +84,7 @@ jobs:
       - name: Package the chart
         run: |
           sed -i "s|^  repository: kelson$|  repository: $IMAGE|" deploy/helm/values.yaml
+          sed -i "s|^    manualUrl: .*|    manualUrl: $KELSON_MANUAL_URL|" deploy/helm/values.yaml
           helm package deploy/helm --destination target/dist
           cd target/dist && sha256sum kelson-*.tgz >> SHA256SUMS
       - uses: actions/upload-artifact@v7

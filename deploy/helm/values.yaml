@@ -115,7 +115,11 @@ networkPolicy:
 monitoring:
   # The first two need the Prometheus operator. Add Prometheus to networkPolicy.metrics if it runs in another namespace.
   serviceMonitor: {enabled: false, interval: 30s, labels: {}}
-  rules: {enabled: false, labels: {}}
+  rules:
+    enabled: false
+    labels: {}
+    # The URL of the directory that holds the manual's `docs/`. With it, each alert's runbook_url is a link.
+    manualUrl: ""
   # A ConfigMap for Grafana's sidecar.
   dashboard:
     enabled: false

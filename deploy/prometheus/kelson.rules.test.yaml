@@ -1,6 +1,55 @@
 # Unit tests for `promtool test rules`. Each alert must fire for the instance "bad", and not for "good".
 rule_files: [kelson.rules.yaml]
 tests:
+  # `e2e/monitoring/test_alerts.py` tests the first group against real incidents. These are the cases that it leaves out.
+  - interval: 1m
+    input_series:
+      # Never scraped, so only the job's name tells that it is Kelson's.
+      - { series: 'up{job="etcd-kelson", instance="bad"}', values: '0x90' }
+      - { series: 'up{job="node", instance="good"}', values: '0x90' }
+      # The members were rolled back to etcd.
+      - { series: 'kelson_cluster_voter_reachable{job="left", instance="good", member_id="a"}', values: '1x3 stale' }
+      - { series: 'etcd_server_has_leader{job="left", instance="good"}', values: '1x90' }
+      - { series: 'etcd_server_has_leader{job="etcd", instance="good"}', values: '0x90' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="KelsonMemberDown", instance="bad"}', value: 1 }]
+  # Member c is cut off, but can be scraped.
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_build_info{job="j", instance="a"}', values: '1x90' }
+      - { series: 'kelson_build_info{job="j", instance="c"}', values: '1x90' }
+      - { series: 'etcd_network_active_peers{job="j", instance="a", Remote="b"}', values: '1x90' }
+      - { series: 'etcd_network_active_peers{job="j", instance="a", Remote="c"}', values: '0x90' }
+      - { series: 'etcd_network_active_peers{job="j", instance="c", Remote="b"}', values: '0x90' }
+      - { series: 'kelson_cluster_voter_reachable{job="j", instance="a", member_id="a"}', values: '1x90' }
+      - { series: 'kelson_cluster_voter_reachable{job="j", instance="a", member_id="b"}', values: '1x90' }
+      - { series: 'kelson_cluster_voter_reachable{job="j", instance="a", member_id="c"}', values: '0x90' }
+      - { series: 'kelson_cluster_voter_reachable{job="j", instance="c", member_id="a"}', values: '0x90' }
+      - { series: 'kelson_cluster_voter_reachable{job="j", instance="c", member_id="b"}', values: '0x90' }
+      - { series: 'kelson_cluster_voter_reachable{job="j", instance="c", member_id="c"}', values: '1x90' }
+    promql_expr_test:
+      - expr: count by (alertname, server_id, member_id) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="KelsonMemberDown", server_id="c"}', value: 1 }
+          - { labels: '{alertname="KelsonQuorumAtRisk", member_id="c"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_server_unable_to_serve{instance="bad"}', values: '1x90' }
+      - { series: 'kelson_server_unable_to_serve{instance="good"}', values: '0x19 1' }
+      - { series: 'etcd_server_has_leader{instance="bad"}', values: '1x90' }
+      - { series: 'etcd_server_has_leader{instance="good"}', values: '1x90' }
+      - { series: 'kelson_build_info{job="bad", instance="a"}', values: '1x90' }
+      - { series: 'etcd_debugging_server_alarms{job="bad", instance="a", alarm_type="CORRUPT"}', values: '1x90' }
+      - { series: 'etcd_debugging_server_alarms{job="good", instance="a", alarm_type="CORRUPT"}', values: '1x90' }
+    promql_expr_test:
+      - expr: count by (alertname, job, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="KelsonMemberUnableToServe", instance="bad"}', value: 1 }
+          - { labels: '{alertname="KelsonCorruptAlarm", job="bad"}', value: 1 }
   - interval: 1m
     input_series:
       - { series: 'kelson_archive_age_seconds{job="bad", instance="a"}', values: '5+60x90' }

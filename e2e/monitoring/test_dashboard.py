@@ -3,15 +3,15 @@
 import contextlib
 import json
 import math
-import subprocess
 import time
 import urllib.parse
 
 import pytest
 
-from e2e.lab.gateway import CallError, Endpoint
+from e2e.lab.gateway import CallError
 from e2e.lab.members import Member, free_port, loopback
-from e2e.lab.tools import ROOT, kelson, program
+from e2e.lab.prometheus import run_prometheus
+from e2e.lab.tools import ROOT, kelson
 
 DASHBOARD = ROOT / "deploy/grafana/kelson.json"
 TIMEOUT_SECONDS = 30
@@ -31,12 +31,8 @@ def members(scratch):
 @pytest.fixture
 def prometheus(members, scratch):
     job = {"job_name": "kelson", "static_configs": [{"targets": [member.identity.client_address for member in members]}]}
-    (scratch / "prometheus.yml").write_text(json.dumps({"global": {"scrape_interval": "3s"}, "scrape_configs": [job]}))
-    address = f"127.0.0.1:{free_port()}"
-    command = [program("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=samples", f"--web.listen-address={address}"]
-    with (scratch / "prometheus.log").open("wb") as log, subprocess.Popen(command, cwd=scratch, stderr=log) as process:
-        yield Endpoint.at(f"http://{address}")
-        process.kill()
+    with run_prometheus({"global": {"scrape_interval": "3s"}, "scrape_configs": [job]}, scratch) as endpoint:
+        yield endpoint
 
 
 def load(members, seconds):

@@ -1,5 +1,132 @@
-# Alert rules for Kelson's own features. Load them in addition to etcd's rules.
+# Kelson's alert rules. They need no others, and take one scrape job for one cluster. See docs/monitoring.md#what-to-alert-on.
 groups:
+  - name: kelson-availability
+    # A metric with one of etcd's names is joined with `kelson_build_info`, so that these rules ignore etcd's members.
+    rules:
+      - alert: KelsonMemberDown
+        # A member is down if its scrape fails. A job is Kelson's by its name, or by its metrics of the last day.
+        # It is also down if no peer is connected to it, as when its pod is gone and has no target, or it is cut off.
+        # The last clause keeps a member from being reported for both.
+        expr: |
+          up == 0 and on (job) (up{job=~"etcd.*kelson.*"} or last_over_time(kelson_build_info[1d]))
+          or (
+            max by (job, server_id) (
+              label_replace(etcd_network_active_peers and on (job, instance) kelson_build_info, "server_id", "$1", "Remote", "(.*)")
+            ) == 0
+            unless on (job, server_id) (last_over_time(etcd_server_id[1d]) and on (job, instance) up == 0)
+          )
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: A member is down or cut off.
+          description: '{{ with $labels.instance }}{{ . }} cannot be scraped{{ else }}No peer reaches member {{ $labels.server_id }}{{ end }} in {{ $labels.job }}. Run `kelson doctor`, and start the member.'
+          runbook_url: docs/recovery/member-down.md
+      - alert: KelsonQuorumAtRisk
+        # Only voters report this metric, and only about voters. There is one alert for each missing voter, so that
+        # the restarts of several members do not add up.
+        expr: |
+          max by (job, member_id) (
+            kelson_cluster_voter_reachable == 0
+            and on (job, instance)
+              sum by (job, instance) (kelson_cluster_voter_reachable)
+              == floor(count by (job, instance) (kelson_cluster_voter_reachable) / 2) + 1
+          )
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: One more failure would lose the quorum.
+          description: 'Voter {{ $labels.member_id }} of {{ $labels.job }} is unreachable. Bring it back before you restart or upgrade any other voter.'
+          runbook_url: docs/recovery/member-down.md
+      - alert: KelsonQuorumLost
+        # The cluster is remembered for a day, so that this also fires when all of its targets are down or gone.
+        expr: |
+          group by (job) (last_over_time(kelson_cluster_voter_reachable[1d]))
+          unless on (job) avg by (job, instance) (kelson_cluster_voter_reachable) > 0.5
+          unless on (job) etcd_server_has_leader == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No voter that Prometheus can scrape reaches a quorum.
+          description: '{{ $labels.job }} serves no writes, unless only the scrapes fail. Run `kelson doctor`, and try to start the members that are down before any recovery.'
+          runbook_url: docs/recovery/lost-quorum.md
+      - alert: KelsonNoLeader
+        expr: etcd_server_has_leader == 0 and on (job, instance) kelson_build_info
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The member knows no leader.
+          description: '{{ $labels.instance }} serves no writes or linearizable reads. Start the members that are down, and check the peer ports between them.'
+          runbook_url: docs/recovery.md#find-your-problem
+      - alert: KelsonMemberUnableToServe
+        expr: kelson_server_unable_to_serve == 1 and on (job, instance) etcd_server_has_leader == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The member knows a leader, but serves no writes or linearizable reads.
+          description: '{{ $labels.instance }} has a stalled disk, a missing file or a link that drops large packets. Run `kelson doctor`.'
+          runbook_url: docs/applications.md#when-one-member-is-unhealthy
+      - alert: KelsonFrequentElections
+        # Restarts and `move-leader` are not counted. The reason of an election is known after a few seconds.
+        expr: max by (job) (kelson_server_recent_unplanned_elections) >= 4
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The leader keeps failing.
+          description: '{{ $labels.job }} has had {{ $value }} unplanned elections in 15 minutes. Check the disks, CPU limits and links of the former leaders, which `kelson status` lists.'
+          runbook_url: docs/operations.md#when-a-leader-steps-down
+      - alert: KelsonMemberRestarting
+        expr: |
+          changes(process_start_time_seconds[30m]) >= 4
+          and on (job, instance) last_over_time(kelson_build_info[30m])
+        labels:
+          severity: warning
+        annotations:
+          summary: The member restarts repeatedly.
+          description: '{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes. The last line of each run in its log gives the reason, unless it was killed for lack of memory.'
+          runbook_url: docs/recovery/member-down.md
+      - alert: KelsonNoSpaceAlarm
+        # An alarm that --compact-near-quota clears within a minute needs no operator.
+        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"} and on (job, instance) kelson_build_info) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The NOSPACE alarm is active, and puts are refused.
+          description: '{{ $labels.job }} has filled its quota or its disks. Delete keys and then compact. `kelson doctor` names the largest prefix, or the full disk.'
+          runbook_url: docs/recovery/quota.md
+      - alert: KelsonCorruptAlarm
+        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"} and on (job, instance) kelson_build_info) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The CORRUPT alarm is active, and requests are refused.
+          description: '{{ $labels.job }} refuses requests until you run `kelson alarm disarm`. First replace any member whose data is corrupt.'
+          runbook_url: docs/recovery/member-down.md#members-disagree
+      - alert: KelsonRequestsFailing
+        # A call whose client has timed out ends as Canceled. A client's own mistakes, such as NotFound, do not count,
+        # and neither do streams and locks, which end that way by design.
+        expr: |
+          sum by (job, grpc_method) (
+            rate(grpc_server_handled_total{grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease|Auth)",
+              grpc_code=~"Canceled|DataLoss|DeadlineExceeded|Internal|ResourceExhausted|Unavailable|Unknown"}[2m])
+          )
+          / sum by (job, grpc_method) (
+            rate(grpc_server_handled_total{grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease|Auth)"}[2m])
+          ) > 0.05
+          and on (job) kelson_build_info
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: More than 5% of the calls of one method fail.
+          description: '{{ $value | humanizePercentage }} of the {{ $labels.grpc_method }} calls to {{ $labels.job }} fail or time out. Run `kelson doctor`, and look for a heavy client with `kelson status`.'
+          runbook_url: docs/recovery.md#find-your-problem
   - name: kelson
     rules:
       - alert: KelsonBackupTooOld
@@ -13,6 +140,7 @@ groups:
         annotations:
           summary: The member has missed two scheduled backups.
           description: '{{ $labels.instance }} has no recent backup. Search its log for "scheduled backup failed".'
+          runbook_url: docs/backup.md#schedule-backups
       - alert: KelsonArchiveTooOld
         # One member that reaches the archive is enough. Members without --archive-url report 0.
         expr: min by (job) (kelson_archive_age_seconds > 0) > 300
@@ -22,6 +150,7 @@ groups:
         annotations:
           summary: The newest changes cannot be restored from the archive.
           description: 'The archive of {{ $labels.job }} is {{ $value | humanizeDuration }} old. Search the logs for "cannot use the archive".'
+          runbook_url: docs/archive.md#failures-and-gaps
       - alert: KelsonArchiveGap
         expr: increase(kelson_archive_gaps_total[1h]) > 0
         labels:
@@ -29,6 +158,7 @@ groups:
         annotations:
           summary: Some recent times cannot be restored from the archive.
           description: '{{ $labels.instance }} has ended a gap with a new base. `kelson archive list` shows it.'
+          runbook_url: docs/archive.md#failures-and-gaps
       - alert: KelsonArchiveUpkeepFailing
         expr: max by (job, task) (kelson_archive_upkeep_failing) > 0
         for: 15m
@@ -37,6 +167,7 @@ groups:
         annotations:
           summary: The archive grows without bound, or gets no new base.
           description: 'The task {{ $labels.task }} keeps failing in the archive of {{ $labels.job }}. `kelson doctor` shows the error.'
+          runbook_url: docs/archive.md#failures-and-gaps
       - alert: KelsonBackupsOfAnotherHistory
         expr: kelson_backup_other_history_files > 0
         for: 15m
@@ -45,8 +176,9 @@ groups:
         annotations:
           summary: The member's data is not that of its earlier backups.
           description: '{{ $labels.instance }} was restored, or runs on an empty or old data directory. Check its volume, and delete the earlier backups when you no longer need them.'
+          runbook_url: docs/backup.md#backups-of-another-history
       - alert: KelsonQuotaNearlyUsed
-        # The quota counts the bytes in use, and etcd's rules watch the file size.
+        # The quota counts the bytes in use, and not the size of the file.
         expr: |
           etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
           and on (instance) kelson_cluster_feature_level
@@ -55,7 +187,8 @@ groups:
           severity: warning
         annotations:
           summary: The data takes more than 80% of the quota.
-          description: '{{ $labels.instance }} will refuse writes at the quota. Compact, or find the largest prefixes on its status page.'
+          description: '{{ $labels.instance }} will refuse writes at the quota. Delete keys and then compact. `kelson doctor` names the largest prefix.'
+          runbook_url: docs/operations.md#quota
       - alert: KelsonPrefixQuotaNearlyUsed
         expr: kelson_prefix_quota_used_ratio >= 0.8
         for: 10m
@@ -64,6 +197,7 @@ groups:
         annotations:
           summary: A prefix takes 80% of its quota.
           description: '{{ $labels.instance }} will refuse new keys below a prefix of rule {{ $labels.rule }} of --quota-prefix-bytes. Its status page names the prefix.'
+          runbook_url: docs/recovery/quota.md#a-prefix-is-full
       - alert: KelsonPrefixQuotaExceeded
         expr: rate(kelson_prefix_quota_refusals_total[5m]) > 0
         labels:
@@ -71,6 +205,7 @@ groups:
         annotations:
           summary: A full prefix refuses new keys.
           description: '{{ $labels.instance }} refuses writes by rule {{ $labels.rule }} of --quota-prefix-bytes. Its status page names the prefix.'
+          runbook_url: docs/recovery/quota.md#a-prefix-is-full
       - alert: KelsonResponseMemoryExhausted
         expr: rate(kelson_response_memory_refused_total[5m]) > 0
         for: 5m
@@ -79,6 +214,7 @@ groups:
         annotations:
           summary: Requests are refused for lack of response memory.
           description: '{{ $labels.instance }} has clients that request large responses faster than they read them.'
+          runbook_url: docs/fairness.md#response-memory
       - alert: KelsonConnectionsNearLimit
         expr: kelson_listener_connections / kelson_listener_connections_limit > 0.9
         for: 5m
@@ -87,6 +223,7 @@ groups:
         annotations:
           summary: A listener has used 90% of its connections.
           description: '{{ $labels.instance }} will close new connections on its {{ $labels.listener }} listener. Raise its file descriptor limit.'
+          runbook_url: docs/operations.md#file-descriptors
       - alert: KelsonTLSHandshakesFailing
         expr: rate(kelson_tls_rejected_connections_total{endpoint="peer"}[5m]) > 0
         for: 15m
@@ -95,6 +232,7 @@ groups:
         annotations:
           summary: Peer TLS handshakes keep failing.
           description: '{{ $labels.instance }} rejects a peer. Its log names the cause, such as an expired certificate.'
+          runbook_url: docs/operations.md#members-cannot-open-new-connections
       - alert: KelsonLogLinesDropped
         expr: increase(kelson_log_dropped_lines_total[10m]) > 0
         for: 1m
@@ -103,6 +241,7 @@ groups:
         annotations:
           summary: Log or audit lines are lost.
           description: '{{ $labels.instance }} has a log output that is blocked or failing.'
+          runbook_url: docs/monitoring.md#logs
       - alert: KelsonReplicaBehind
         # The second condition is for a cluster with few writes: the replica lacks an entry that is two minutes old.
         expr: |
@@ -116,6 +255,7 @@ groups:
         annotations:
           summary: A replica serves old data, and a failover to it would lose writes.
           description: 'Learner {{ $labels.member_id }} of {{ $labels.job }} is {{ $value }} entries behind. Run `kelson doctor`, and check its link to the leader.'
+          runbook_url: docs/sites.md#operating-a-replica
       - alert: KelsonMemberNotCaughtUp
         expr: kelson_cluster_joining_voters > 0
         for: 30m
@@ -124,6 +264,7 @@ groups:
         annotations:
           summary: A new member has not caught up.
           description: '{{ $labels.instance }} knows a member that was added and does not vote yet. Start it, or remove it.'
+          runbook_url: docs/membership.md#adding-a-member
       - alert: KelsonFeatureLevelHeldBack
         expr: kelson_cluster_feature_level < 4
         for: 1h
@@ -132,6 +273,7 @@ groups:
         annotations:
           summary: An upgrade is unfinished.
           description: '{{ $labels.instance }} is at feature level {{ $value }}. Start enough members for a quorum, and upgrade every member.'
+          runbook_url: docs/upgrades.md#feature-levels
       - alert: KelsonCheckpointsSlow
         expr: histogram_quantile(0.99, rate(kelson_disk_checkpoint_duration_seconds_bucket[5m])) > 4
         for: 10m
@@ -140,8 +282,9 @@ groups:
         annotations:
           summary: Checkpoints take more than 4 s.
           description: '{{ $labels.instance }} has a disk that is too slow for its writes.'
+          runbook_url: docs/operations.md#disk-latency
       - alert: KelsonDiskSlow
-        # etcd's rules watch the 99th percentile, from 0.5 s. The median reveals a disk that delays every write.
+        # The median reveals a disk that delays every write.
         expr: |
           histogram_quantile(0.5, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) >= 0.1
           and on (instance) kelson_cluster_feature_level
@@ -151,6 +294,7 @@ groups:
         annotations:
           summary: The median fsync takes 100 ms or more.
           description: '{{ $labels.instance }} has a slow disk. Stop other I/O on it, or move the member to a faster disk.'
+          runbook_url: docs/operations.md#disk-latency
       - alert: KelsonDiskStalled
         # The status page reports a stall sooner. One that ends within 10 s needs no operator.
         expr: kelson_disk_stall_seconds > 10
@@ -159,6 +303,7 @@ groups:
         annotations:
           summary: The WAL or the database has made no progress for 10 s.
           description: '{{ $labels.instance }} cannot write its {{ $labels.part }}. Check the device and the kernel log, and replace the member if the disk does not recover.'
+          runbook_url: docs/recovery/replace-member.md
       - alert: KelsonDiskNearlyFull
         # Less than 10% of the disk is free, but the threshold is at least 256 MiB and at most 10 GiB.
         expr: kelson_disk_free_bytes < clamp(kelson_disk_size_bytes / 10, 256 * 2^20, 10 * 2^30)
@@ -168,6 +313,7 @@ groups:
         annotations:
           summary: The disk is nearly full.
           description: '{{ $labels.instance }} has {{ $value | humanize1024 }}B free. Delete other files, compact, or enlarge the disk.'
+          runbook_url: docs/operations.md#when-space-runs-short
       - alert: KelsonDiskFull
         expr: kelson_disk_free_bytes < 64 * 2^20
         labels:
@@ -175,6 +321,7 @@ groups:
         annotations:
           summary: The disk has no space for another WAL segment.
           description: '{{ $labels.instance }} stops when a write fails. Delete other files, compact, or enlarge the disk.'
+          runbook_url: docs/operations.md#when-space-runs-short
       - alert: KelsonOneWayLink
         # Both ends may report a link.
         expr: max without (instance, pod) (kelson_network_one_way_link) > 0
@@ -184,6 +331,7 @@ groups:
         annotations:
           summary: Two members can connect in only one direction.
           description: 'Member {{ $labels.To }} cannot dial member {{ $labels.From }}. Check the peer URL and the certificate of the latter, and the firewall and DNS between them.'
+          runbook_url: docs/operations.md#members-cannot-open-new-connections
       - alert: KelsonCertificateExpiresSoon
         expr: kelson_tls_certificate_expiry_timestamp_seconds - time() < 28 * 86400
         for: 15m
@@ -192,6 +340,7 @@ groups:
         annotations:
           summary: A certificate or CA expires within 28 days.
           description: '{{ $labels.instance }} needs a renewed certificate for --{{ $labels.flag }}.'
+          runbook_url: docs/security.md#rotating-certificates
       - alert: KelsonClientCertificateExpiresSoon
         expr: kelson_tls_client_certificate_expiry_timestamp_seconds - time() < 28 * 86400
         for: 15m
@@ -200,6 +349,7 @@ groups:
         annotations:
           summary: The certificate of a client expires within 28 days, or has expired.
           description: 'After the expiry, that client cannot connect to {{ $labels.instance }} again. Run kelson doctor, which names it.'
+          runbook_url: docs/status.md#certificates
       - alert: KelsonCertificateExpired
         expr: kelson_tls_certificate_expiry_timestamp_seconds < time()
         labels:
@@ -207,3 +357,4 @@ groups:
         annotations:
           summary: A certificate or CA has expired.
           description: '{{ $labels.instance }} fails new TLS handshakes until the certificate for --{{ $labels.flag }} is renewed.'
+          runbook_url: docs/security.md#rotating-certificates

@@ -26,7 +26,11 @@ kind: PrometheusRule
 metadata:
   {{- include "kelson.metadata" (dict "root" $ "name" $name "labels" .labels) | nindent 2 }}
 spec:
-  {{- $.Files.Get "files/kelson.rules.yaml" | required "the chart lacks files/kelson.rules.yaml" | nindent 2 }}
+  {{- $rules := $.Files.Get "files/kelson.rules.yaml" | required "the chart lacks files/kelson.rules.yaml" }}
+  {{- with .manualUrl }}
+  {{- $rules = replace "runbook_url: " (printf "runbook_url: %s/" (trimSuffix "/" .)) $rules }}
+  {{- end }}
+  {{- $rules | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- with .Values.monitoring.dashboard }}

@@ -286,10 +286,10 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "mixin",
-        help: "etcd's alert rules and Kelson's dashboard on real metrics (needs Go)",
+        help: "the alert rules and the dashboard on real metrics and incidents (needs Go)",
         action: Action::Scenarios(Scenarios {
             tests: &["e2e/monitoring"],
-            install: &["monitoring"],
+            install: &["monitoring", "helm"],
             jobs: 1,
         }),
     },

@@ -1,13 +1,14 @@
-//! Metrics of this member's disk, links, elections and certificates. etcd has none of them.
+//! Metrics of this member's disk, links, quorum, elections and certificates. etcd has none of them.
 
-use kelson_raft::health::{DiskPart, MemberHealth};
+use kelson_raft::health::{DiskPart, Election, MemberHealth};
 use kelson_raft::node::Node;
 
 use super::Text;
+use crate::base::elections::is_recent_failover;
 use crate::security::tls::Certificates;
 
-/// Writes the metrics of the disk, the links and the last election. Peers' reports are left out, because each
-/// member is scraped itself.
+/// Writes the metrics of the disk, the links, the quorum and the elections. Peers' reports are left out,
+/// because each member is scraped itself.
 pub(super) fn write(text: &mut Text, node: &Node) {
     if let Some(health) = node.health(node.id()) {
         disk(text, &health);
@@ -24,13 +25,48 @@ pub(super) fn write(text: &mut Text, node: &Node) {
         u8::from(node.inability().is_some()),
     );
     space(text, node);
+    voters(text, node);
+    elections(text, &node.elections());
+}
+
+/// Writes which voters this member reaches. A learner or a replica writes no series, because its links do not
+/// help to form a quorum.
+fn voters(text: &mut Text, node: &Node) {
+    let name = "kelson_cluster_voter_reachable";
+    text.family(
+        name,
+        "gauge",
+        "1 for this voter and each voter that it is connected to, and 0 for the other voters.",
+    );
+    let view = node.peer_view();
+    if view.voters().any(|voter| voter.is_self) {
+        for voter in view.voters() {
+            let id = format!("{:x}", voter.record.id);
+            text.sample(name, &[("member_id", &id)], u8::from(voter.is_connected));
+        }
+    }
+}
+
+fn elections(text: &mut Text, elections: &[Election]) {
+    let failovers = elections.iter().filter(|election| {
+        is_recent_failover(
+            election.reason.name(),
+            election.former_leader != 0,
+            election.at.elapsed(),
+        )
+    });
+    text.gauge(
+        "kelson_server_recent_unplanned_elections",
+        "Leader changes of the last 15 minutes that no operator has caused, among the last 16 elections.",
+        failovers.count(),
+    );
     let name = "kelson_server_last_election";
     text.family(
         name,
         "gauge",
         "1 for the reason of the newest election that this member has seen.",
     );
-    if let Some(election) = node.elections().last() {
+    if let Some(election) = elections.last() {
         text.sample(name, &[("reason", election.reason.name())], 1);
     }
 }
