@@ -32,10 +32,8 @@ async fn kelson_status_shows_the_clients_and_the_reads_of_every_member() {
         let text = status("simple").await;
         println!("{text}");
         let reads = first_row(&text, "READS/S");
-        (first_row(&text, "LOAD/S").starts_with("m2 ")
-            && reads.contains(" m2 ")
-            && reads.ends_with("/large/"))
-        .then_some(())
+        (first_row(&text, "LOAD/S").contains(" m2 ") && reads.contains(" m2 ") && reads.ends_with("/large/"))
+            .then_some(())
     })
     .await;
     eventually("the loads in JSON", async || {
@@ -48,6 +46,34 @@ async fn kelson_status_shows_the_clients_and_the_reads_of_every_member() {
     cluster.daemons[2].signal(libc::SIGSTOP);
     let text = status("simple").await;
     assert!(text.contains("The clients of m2 are not shown: "), "{text}");
+}
+
+#[tokio::test]
+async fn a_member_whose_advertised_url_does_not_respond_is_found_among_the_endpoints() {
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let advertised = format!("--advertise-client-urls=http://{}", silent.local_addr().unwrap());
+    let ports = [(); 3].map(|()| Ports::free());
+    let cluster = Cluster::start_with(ports, ports.map(|ports| ports.peer), |at, flags| {
+        flags.extend((at == 2).then(|| advertised.clone()));
+    })
+    .await;
+    cluster.leader().await;
+    let [first, _, last] = ports.map(|ports| format!("127.0.0.1:{}", ports.client));
+    for (endpoints, error) in [
+        (first.clone(), json!("no response within 3s")),
+        (format!("{first},{last}"), Value::Null),
+    ] {
+        eventually(&endpoints, async || {
+            let printed = run(&["status", "--endpoints", &endpoints, "-w", "json"], &[])
+                .await
+                .stdout;
+            column(
+                &serde_json::from_str::<Value>(&printed).unwrap()["loads"],
+                "error",
+            ) == json!([null, null, error])
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

@@ -13,8 +13,8 @@ use super::client::{NoReport, Reports};
 use super::members::{MEMBERS_MAX, Missing, fetch, fetch_from_member, ids};
 use kelson_member::frontend::status_page::report::{Breakdown, Clients, Member, Report};
 
-/// Time for another member to respond. It is shorter than `--command-timeout`, because the report that has
-/// already arrived waits for it.
+/// Time for another member to respond at its own URLs, and again at the given endpoints. It is shorter than
+/// `--command-timeout`, because the report that has already arrived waits for it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What loads one member.
@@ -45,8 +45,7 @@ impl Load {
 /// clients, is left out unless it has written `first`.
 pub(super) async fn of_all(reports: &Reports, first: &Report, prefix: &str) -> Vec<Load> {
     let load_of = async |member: &Member| {
-        let asked = timeout(RESPONSE_TIMEOUT, ask(reports, first, member, prefix)).await;
-        let asked = asked.unwrap_or_else(|_| Err(format!("no response within {RESPONSE_TIMEOUT:?}")));
+        let asked = ask(reports, first, member, prefix).await;
         asked.unwrap_or_else(|error| Load {
             member_id: member.id.clone(),
             error: Some(error),
@@ -65,16 +64,20 @@ async fn ask(reports: &Reports, first: &Report, member: &Member, prefix: &str) -
         return Err("it is unreachable".to_owned());
     }
     let is_of_member = |report: &Report| ids(report) == (&first.cluster_id, &member.id);
-    let error = match fetch_from_member(reports, &first.cluster_id, member, prefix).await {
-        Ok((report, _)) if is_of_member(&report) => return Ok(Load::of(&report)),
-        Ok((_, url)) => format!("{url} leads to another cluster"),
-        Err(Missing::Waits(_, wait)) => return Err(NoReport::Waits(wait).to_string()),
-        Err(Missing::Failed(cause)) => cause,
+    let advertised = fetch_from_member(reports, &first.cluster_id, member, prefix);
+    let error = match timeout(RESPONSE_TIMEOUT, advertised).await {
+        Ok(Ok((report, _))) if is_of_member(&report) => return Ok(Load::of(&report)),
+        Ok(Ok((_, url))) => format!("{url} leads to another cluster"),
+        Ok(Err(Missing::Waits(_, wait))) => return Err(NoReport::Waits(wait).to_string()),
+        Ok(Err(Missing::Failed(cause))) => cause,
+        Err(_) => format!("no response within {RESPONSE_TIMEOUT:?}"),
     };
-    let endpoints = reports.endpoints().iter();
-    let mut responses: FuturesUnordered<_> = endpoints.map(|url| fetch(reports, url, prefix)).collect();
+    let given = |url| timeout(RESPONSE_TIMEOUT, fetch(reports, url, prefix));
+    let mut responses: FuturesUnordered<_> = reports.endpoints().iter().map(given).collect();
     while let Some(response) = responses.next().await {
-        if let Some(report) = response.ok().filter(is_of_member) {
+        if let Ok(Ok(report)) = response
+            && is_of_member(&report)
+        {
             return Ok(Load::of(&report));
         }
     }

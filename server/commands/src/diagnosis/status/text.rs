@@ -322,25 +322,25 @@ fn clients(report: &Report, loads: &[Load]) -> Rows {
     heaviest.sort_by_key(|(_, heavy)| Reverse(heavy.load_bytes_per_second));
     if !heaviest.is_empty() {
         rows.push(row![
-            "MEMBER",
             "NUMBER",
             "LOAD/S",
             "WAITS",
             "MEAN WAIT",
             "REFUSALS",
             "CLOSED",
+            "MEMBER",
             "CLIENT"
         ]);
     }
     rows.extend(heaviest.into_iter().take(HEAVIEST_SHOWN).map(|(member, heavy)| {
         row![
-            member,
             heavy.number,
             bytes(heavy.load_bytes_per_second),
             heavy.waits,
             or_dash(heavy.waited_us.checked_div(heavy.waits).map(micros)),
             heavy.refusals,
             heavy.closed_connections,
+            member,
             client(&heavy.user, &heavy.remote)
         ]
     }));
