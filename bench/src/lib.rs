@@ -44,7 +44,6 @@ use suite::{compare, count, everything, growth, history, kubernetes, large, pgo,
 use workload::kv::{self, Load};
 
 /// Runs the command line.
-#[must_use]
 pub fn main() -> ExitCode {
     let result = cli::parse(std::env::args_os()).and_then(|subcommand| {
         subcommand.volume().map(volume::isolate).transpose()?;

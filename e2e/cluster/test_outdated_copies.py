@@ -145,3 +145,12 @@ def test_a_copy_from_before_a_second_move_of_the_data_does_not_move_it_back_unas
     site.run(f"kelson cluster pull . --yes; {replace}" if remedy == "pull" else f"{replace} --allow-revert")
     site.check(*site.hosts)
     assert m3.run("ls -d /srv/*/member").split() == [f"{place}/member"]
+
+
+@pytest.mark.release
+def test_a_read_only_checkout_without_the_peers_list_changes_nothing(lab):
+    """A pipeline has such a checkout of a directory that release 0.10.0 has written."""
+    site = Site(lab, 1, 1)
+    site.run(f"{APPLY}; rm m1/peer-ca.crl; sed -i /PEER_CRL/d m1/kelson.env")
+    output = site.run(f"unshare --mount sh -c 'mount --bind -o ro $PWD $PWD && cd $PWD && {APPLY}'")
+    expect("There is nothing to change", output)

@@ -99,6 +99,9 @@ def test_a_removed_host_loses_its_access_without_a_restart_and_can_return(lab):
     site.run("kelson cluster add . m3=10.0.0.3 --yes")
     site.check(m1, m2, m3)
     assert is_accepted_as_peer(site, m3)
+    site.refuses(f"cd ~/old; {APPLY}", "the peer key that was revoked")
+    site.run(f"(cd ~/old; kelson cluster pull . --yes; {APPLY})")
+    assert is_accepted_as_peer(site, m3)
 
 
 @pytest.mark.release
@@ -108,11 +111,13 @@ def test_a_client_gets_a_new_key_without_an_outage(lab):
     keep = "cp app.crt ~/{0}.crt; cp app.key ~/{0}.key"
     site.run(f"kelson certs client . app; {keep.format('first')}; kelson certs renew .; {keep.format('renewed')}; {APPLY}")
     site.fails("kelson certs revoke . app --older", "no record of an older key")
+    site.run("cp -R . ~/colleague")
     site.run(f"kelson certs client . app --new-key; {keep.format('second')}; kelson certs renew .; {APPLY}")
     clients = "first", "renewed", "second"
     assert all(accepts(site, m1, client) for client in clients)
-    site.run(f"kelson certs revoke . app --older; {APPLY}")
-    assert [accepts(site, m1, client) for client in clients] == [False, False, True]
+    site.run(f"(cd ~/colleague; kelson cluster pull . --yes; kelson certs renew .; {keep.format('late')}; {APPLY})")
+    site.run(f"kelson certs revoke . app --older; kelson cluster pull . --yes; {APPLY}")
+    assert [accepts(site, m1, client) for client in (*clients, "late")] == [False, False, True, False]
 
 
 @pytest.mark.release

@@ -49,7 +49,7 @@ impl Ports {
             peer: ports[1],
             metrics: ports[2],
         };
-        Ok(free_ports(3 * members)?.chunks_exact(3).map(of_member).collect())
+        Ok(free_ports(3 * members)?.chunks(3).map(of_member).collect())
     }
 }
 

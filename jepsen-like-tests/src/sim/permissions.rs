@@ -49,7 +49,7 @@ impl Administrator {
     /// Runs until it is dropped. `counts` receives the number of changes.
     pub async fn run(mut self, counts: Counts) {
         self.enable().await;
-        for round in 0.. {
+        for round in 0..i32::MAX {
             // A key for each round, so that a late copy of a change cannot affect the next ones.
             let key = bytes::Bytes::from(format!("guarded/{round}"));
             let permission = authpb::Permission {

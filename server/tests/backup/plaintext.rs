@@ -18,7 +18,11 @@ fn encrypted_member(scratch: &Path) -> [Member; 1] {
 }
 
 fn count_files(directory: &Path, ending: &str) -> usize {
-    let files = directory.exists().then(|| tree(directory)).unwrap_or_default();
+    let files = if directory.exists() {
+        tree(directory)
+    } else {
+        Default::default()
+    };
     files
         .keys()
         .filter(|path| path.to_string_lossy().ends_with(ending))
@@ -72,20 +76,31 @@ async fn only_a_new_destination_is_refused() {
 
 #[tokio::test]
 async fn an_emptied_directory_is_no_new_destination() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut members = encrypted_member(scratch.path());
-    let flags = [&[KEY][..], &SCHEDULE].concat();
-    start_all(&mut members, &kelson(), &[KEY]).await;
-    members[0].client().put("k", "v").await;
-    members[0].stop().await;
-    members[0].start_with(command_in(&kelson(), scratch.path()).args(&flags));
-    assert!(!members[0].ended().await.success(), "the schedule is new");
-    // Release 0.10.0 does not write this file.
-    fs::remove_file(scratch.path().join("m0/member/plaintext-backups")).unwrap();
-    for _ in 0..2 {
-        shell(scratch.path(), "rm -rf backups");
-        start_all(&mut members, &kelson(), &flags).await;
+    for is_archive in [false, true] {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut members = encrypted_member(scratch.path());
+        let url = format!("--archive-url=file://{}/backups", scratch.path().display());
+        let (flags, ending) = match is_archive {
+            true => (vec![KEY, &url], ".zst"),
+            false => ([&[KEY][..], &SCHEDULE].concat(), ".db"),
+        };
+        start_all(&mut members, &kelson(), &[KEY]).await;
+        members[0].client().put("k", "v").await;
         members[0].stop().await;
+        members[0].start_with(command_in(&kelson(), scratch.path()).args(&flags));
+        assert!(!members[0].ended().await.success(), "the destination is new");
+        // Release 0.10.0 does not write this file.
+        fs::remove_file(scratch.path().join("m0/member/plaintext-backups")).unwrap();
+        for _ in 0..2 {
+            shell(scratch.path(), "rm -rf backups");
+            start_all(&mut members, &kelson(), &flags).await;
+            members[0].client().put("k", "v").await;
+            eventually("a backup", async || {
+                count_files(&scratch.path().join("backups"), ending) > 0
+            })
+            .await;
+            members[0].stop().await;
+        }
     }
 }
 
@@ -103,6 +118,15 @@ async fn a_restore_needs_a_key_to_replace_encrypted_data_and_unpacks_no_plaintex
     let error = members[0].restore(&kelson(), "s.db --replace").unwrap_err();
     assert!(error.contains("--encryption-key-file"), "{error}");
     assert_eq!(tree(&scratch.path().join("m0")), before);
+
+    shell(scratch.path(), "mv m0/member/snap/db lost.db");
+    assert!(
+        members[0]
+            .restore(&kelson(), "s.db --replace")
+            .unwrap_err()
+            .contains("--encryption-key-file")
+    );
+    shell(scratch.path(), "mv lost.db m0/member/snap/db");
 
     // The temporary file has no name, so only the system calls show its contents.
     let restore = members[0].restoring(&kelson(), &format!("- --replace {KEY}"));

@@ -194,7 +194,7 @@ async fn owners_are_written_first_and_several_transactions_wait_for_the_controll
     client.put(LEASE, b"held", 0).await;
     let renewer = Client::of(&member).await;
     let renewals = async move {
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             renewer.put(LEASE, number.to_string().as_bytes(), 0).await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -224,4 +224,29 @@ async fn owners_are_written_first_and_several_transactions_wait_for_the_controll
     put_back("--namespace shop".to_owned()).await.unwrap();
     let revision = async |name| member.client().get(&key(name)).await.unwrap().mod_revision;
     assert!(revision("owner").await <= revision("dependent").await);
+}
+
+#[tokio::test]
+async fn another_cluster_gets_no_keys_and_later_changes_are_mentioned() {
+    let (scratch, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (member, client) = single(scratch.path(), &kelson()).await;
+    let (other, _) = single(elsewhere.path(), &kelson()).await;
+    let first = client.put("/password", b"secret", 0).await + 1;
+    client.delete_prefix("/password").await;
+    save(&member, "s.db").await;
+    client.put("/later", b"bad", 0).await;
+    let undo = |target: &Member| {
+        let line = format!(
+            "snapshot undo s.db --from-revision {first} --apply --endpoints {}",
+            target.client_url
+        );
+        let output = kelson_launcher::command_in(&kelson(), scratch.path())
+            .args(line.split(' '))
+            .output()
+            .unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    assert!(matches!(undo(&other), (false, error) if error.contains("check --endpoints")));
+    assert_eq!(value(&other, "/password").await, None);
+    assert!(matches!(undo(&member), (true, warning) if warning.contains("later changes are not undone")));
 }

@@ -101,7 +101,11 @@ async fn it_serves_its_own_data_and_is_ready_only_with_a_quorum() {
     assert_eq!(members.unwrap().into_inner().members.len(), MEMBERS);
     let snapshot = client.maintenance().snapshot(pb::SnapshotRequest {}).await;
     let refusal = snapshot.unwrap().into_inner().message().await.unwrap_err();
-    assert_eq!(refusal.code(), Code::FailedPrecondition, "etcdctl would retry forever");
+    assert_eq!(
+        refusal.code(),
+        Code::FailedPrecondition,
+        "etcdctl would retry forever"
+    );
     assert!(refusal.message().contains("--allow-stale"), "{refusal}");
     let endpoint = &cluster.endpoints()[0];
     for (path, code) in [("livez", 200), ("readyz", 503), ("status", 200)] {

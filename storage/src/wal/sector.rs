@@ -199,7 +199,7 @@ impl Sectors {
         while left > 0 {
             let part = left.min(raw.len());
             file.read_exact_at(&mut raw[..part], offset)?;
-            for sector in raw[..part].chunks_exact(SECTOR_BYTES) {
+            for sector in raw[..part].as_chunks::<SECTOR_BYTES>().0 {
                 let (data, stamp) = sector.split_at(SECTOR_DATA_BYTES);
                 self.data.extend_from_slice(data);
                 self.stamps

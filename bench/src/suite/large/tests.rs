@@ -11,7 +11,12 @@ const STALL: Duration = Duration::from_secs(120);
 /// Returns `KELSON_BIN`, or the server that `cargo test-all` has built. With `--lib` there may be none.
 fn server() -> Option<String> {
     // TARGET/optimized/build/PACKAGE/HASH/out/TEST
-    let built = std::env::current_exe().unwrap().ancestors().nth(5).unwrap().join("kelson");
+    let built = std::env::current_exe()
+        .unwrap()
+        .ancestors()
+        .nth(5)
+        .unwrap()
+        .join("kelson");
     let server = std::env::var("KELSON_BIN")
         .ok()
         .or_else(|| built.is_file().then(|| built.display().to_string()));

@@ -73,8 +73,8 @@ pub(super) fn replay(evidence: &Evidence<'_>, places: &Places) -> Result<Replaye
         }
         let reached = attempt.reached;
         // Earlier choices are changed by other ways: so each is tried once.
-        for place in way.choices.len()..attempt.options.len() {
-            for option in 1..attempt.options[place] {
+        for (place, &options) in attempt.options.iter().enumerate().skip(way.choices.len()) {
+            for option in 1..options {
                 let mut choices = way.choices.clone();
                 choices.resize(place, 0);
                 choices.push(option);

@@ -60,6 +60,9 @@ pub(super) struct Cluster {
     pub credentials: Credentials,
     pub binary: Binary,
     pub deployments: Deployments,
+    /// How many planned changes of the cluster directory only repeat what [`Self::derive`] finds in every
+    /// run.
+    derived_changes: usize,
     api: Api,
     /// The peer URLs of all current and removed members in the cluster directory. A machine that lists any
     /// other peer shows that this copy of the directory is outdated.
@@ -102,6 +105,7 @@ impl Cluster {
             credentials,
             binary,
             deployments: Deployments::new(claims),
+            derived_changes: 0,
             api,
             known_peers,
             began: Instant::now(),
@@ -280,10 +284,35 @@ impl Cluster {
         Ok(())
     }
 
+    /// Calls `plan`, which returns whether it has changed `directory`, and whose changes any later run would
+    /// make too. On their own, such changes need no consent, and a read-only checkout goes without them.
+    pub(super) fn derive(
+        &mut self,
+        directory: &mut Directory,
+        plan: impl FnOnce(&Self, &mut Directory) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<bool> {
+        let former_count = directory.change_count();
+        let has_changed = plan(self, directory)?;
+        self.derived_changes += directory.change_count() - former_count;
+        if has_changed {
+            self.reload(directory)?;
+        }
+        Ok(has_changed)
+    }
+
+    /// Whether `directory` has other changes than those of [`Self::derive`].
+    pub(super) fn has_own_changes(&self, directory: &Directory) -> bool {
+        directory.change_count() > self.derived_changes
+    }
+
     /// Applies the changes that are planned in `directory`, and calls the members with its certificates from
     /// then on.
     pub(super) fn commit(&mut self, directory: Directory) -> anyhow::Result<()> {
-        if !directory.has_changes() {
+        let has_own_changes = self.has_own_changes(&directory);
+        self.derived_changes = 0;
+        if !has_own_changes {
+            // The next run derives the same changes.
+            let _ = directory.has_changes().then(|| directory.commit());
             return Ok(());
         }
         directory.commit()?;

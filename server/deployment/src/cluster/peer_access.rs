@@ -30,8 +30,10 @@ pub(super) fn plan_list(
         .sites
         .iter()
         .any(|site| site.is_own() && site.reads_peer_list());
-    if (installs || is_in_use) && peer_list::plan(directory, &installed_lists(cluster), &BTreeSet::new())? {
-        cluster.reload(directory)?;
+    let plan = |cluster: &Cluster, directory: &mut Directory| {
+        peer_list::plan(directory, &installed_lists(cluster), &BTreeSet::new())
+    };
+    if (installs || is_in_use) && cluster.derive(directory, plan)? {
         cluster.refresh();
     }
     Ok(())

@@ -121,11 +121,12 @@ impl Run {
             &self.cluster.layout.quoted_path,
             replaces_cas,
         ));
-        if directory.has_changes() {
+        let changes_directory = self.cluster.has_own_changes(&directory);
+        if changes_directory {
             let note = "This command also changes the cluster directory, so back it up again afterwards.";
             self.warnings.push(note.to_owned());
         }
-        let has_work = self.show_plan(consent)? || directory.has_changes() || self.has_further_stages;
+        let has_work = self.show_plan(consent)? || changes_directory || self.has_further_stages;
         match consent {
             Consent::DryRun => return tell("This was a dry run, and nothing was changed.").map(|()| None),
             Consent::Ask if has_work => ask()?,

@@ -201,6 +201,24 @@ impl Issued {
             .collect()
     }
 
+    /// Returns the serial numbers of all certificates of `common_name` whose key has a revoked certificate.
+    pub(super) fn serials_of_revoked_keys(
+        &self,
+        common_name: &str,
+        is_revoked: impl Fn(&[u8]) -> bool,
+    ) -> anyhow::Result<BTreeSet<Vec<u8>>> {
+        let keyed = || {
+            self.entries_of(common_name)
+                .filter_map(|entry| Some((&entry.details.as_ref()?.key, entry)))
+        };
+        let revoked = keyed().filter(|(_, entry)| entry.serial().is_ok_and(|serial| is_revoked(&serial)));
+        let keys: BTreeSet<_> = revoked.map(|(key, _)| key).collect();
+        keyed()
+            .filter(|(key, _)| keys.contains(key))
+            .map(|(_, entry)| entry.serial())
+            .collect()
+    }
+
     /// Returns the Unix time at which the certificate with the hexadecimal `serial` expires, if that is
     /// known.
     pub(crate) fn expiry_of(&self, serial: &str) -> Option<i64> {

@@ -27,7 +27,7 @@ pub(crate) fn merged(wanted: &[u8], installed: &[u8]) -> Vec<u8> {
         if !merged.ends_with(b"\n") {
             merged.push(b'\n');
         }
-        merged.extend(key.bytes().chain([b'\n']));
+        merged.extend(key.bytes().chain(*b"\n"));
     }
     merged
 }

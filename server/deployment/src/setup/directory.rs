@@ -233,7 +233,12 @@ impl Directory {
 
     /// Whether any change is planned.
     pub(crate) fn has_changes(&self) -> bool {
-        !self.changes.is_empty()
+        self.change_count() > 0
+    }
+
+    /// Returns how many files the plan writes.
+    pub(crate) fn change_count(&self) -> usize {
+        self.changes.len()
     }
 
     /// Plans a new file that only its owner can read.

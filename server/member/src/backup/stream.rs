@@ -52,7 +52,7 @@ pub(crate) enum SnapshotError {
     /// The member has had no leader for longer than an election takes.
     #[error(
         "the member has no leader, so its snapshot may lack acknowledged writes; use another member. If the quorum is \
-         lost, `kelson snapshot save --allow-stale` saves what this one has"
+         lost, `kelson snapshot save --allow-stale` of Kelson 0.11.0 or later saves what this one has"
     )]
     Stale,
 }

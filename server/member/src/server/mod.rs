@@ -380,7 +380,8 @@ impl Server {
             let (node, options) = (
                 self.node.clone(),
                 Options {
-                    needs_precedent: is_plaintext,
+                    // The start has already checked a directory.
+                    needs_precedent: is_plaintext && plaintext_backups::local_archive(config).is_none(),
                     ..Options::new(archive.retention, archive.recipients)
                 },
             );

@@ -17,6 +17,7 @@ use crate::backup::schedule::is_plaintext_backup;
 use crate::base::blocking::spawn_blocking;
 use crate::base::encryption::KeySource;
 use crate::config::Config;
+use crate::config::archive::Location;
 use crate::data::data_dir;
 
 /// The time for which a start waits for a destination. A member must start while its bucket is down, and its
@@ -38,14 +39,19 @@ pub(super) async fn refuse_new_destination(config: &Config) -> Result<(), String
     if !is_unintended(config) {
         return Ok(());
     }
-    if let Some(schedule) = config.auto_backup.as_ref().filter(|_| !may_continue(config)) {
+    if let Some(schedule) = config
+        .auto_backup
+        .as_ref()
+        .filter(|schedule| !may_continue(config, &schedule.directory))
+    {
         let directory = schedule.directory.clone();
         let scan = tokio::time::timeout(PATIENCE, spawn_blocking(move || is_new(&directory)));
         if let Ok(Ok(true)) = scan.await {
             return Err(plaintext_refusal("--auto-backup-dir"));
         }
     }
-    let location = config.archive.location.as_ref();
+    let is_excused = local_archive(config).is_some_and(|directory| may_continue(config, directory));
+    let location = config.archive.location.as_ref().filter(|_| !is_excused);
     if let Some(Ok(bucket)) = location.map(|location| ObjectBucket::open(location, User::Member, Vec::new()))
         && let Ok(Ok(false)) = tokio::time::timeout(PATIENCE, has_plaintext(&bucket)).await
     {
@@ -64,35 +70,49 @@ fn is_new(directory: &Path) -> bool {
     }
 }
 
+/// Returns the directory of an archive that each host may have for itself.
+pub(super) fn local_archive(config: &Config) -> Option<&Path> {
+    match &config.archive.location {
+        Some(Location::Directory(directory)) => Some(directory),
+        _ => None,
+    }
+}
+
 /// Returns the contents of [`data_dir::PLAINTEXT_BACKUPS`] for a member with these settings.
-fn plaintext_directory(config: &Config) -> &[u8] {
+fn plaintext_directories(config: &Config) -> String {
     let schedule = config
         .auto_backup
         .as_ref()
+        .map(|schedule| schedule.directory.as_path());
+    let directories = schedule
+        .into_iter()
+        .chain(local_archive(config))
         .filter(|_| !config.archive.recipients.encrypts());
-    schedule.map_or(&[], |schedule| schedule.directory.as_os_str().as_encoded_bytes())
+    directories
+        .map(|directory| format!("{}\n", directory.display()))
+        .collect()
 }
 
-/// Records where an encrypted member that serves has its plaintext schedule. A directory that is emptied,
+/// Records where an encrypted member that serves has its plaintext backups. A directory that is emptied,
 /// such as a temporary volume, would otherwise look new at the next start.
 pub(super) async fn note_destination(config: &Config) {
     if config.storage.keys != KeySource::None {
         let path = config.data_dir.join("member").join(data_dir::PLAINTEXT_BACKUPS);
-        let directory = plaintext_directory(config).to_owned();
+        let directories = plaintext_directories(config);
         // Without the file, the next start only refuses less.
-        let _ = spawn_blocking(move || std::fs::write(path, directory)).await;
+        let _ = spawn_blocking(move || std::fs::write(path, directories)).await;
     }
 }
 
-/// Whether the schedule may be an existing one although its directory is empty. A member that was restored or
+/// Whether `directory` may be an existing destination although it is empty. A member that was restored or
 /// joins a cluster may take the place of one whose backups were on another host.
-fn may_continue(config: &Config) -> bool {
+fn may_continue(config: &Config, directory: &Path) -> bool {
     let member = config.data_dir.join("member");
     if has_records(&(Arc::new(ReadOnlyDisk::new()) as _), &config.data_dir).unwrap_or(true) {
-        let former = std::fs::read(member.join(data_dir::PLAINTEXT_BACKUPS));
+        let former = std::fs::read_to_string(member.join(data_dir::PLAINTEXT_BACKUPS));
         return former
             .ok()
-            .is_none_or(|former| former == plaintext_directory(config));
+            .is_none_or(|former| former.lines().any(|line| Path::new(line) == directory));
     }
     member.join(data_dir::WAL_ID).exists()
         || config.cluster.joins_existing

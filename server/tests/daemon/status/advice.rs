@@ -14,7 +14,7 @@ async fn assert_agreement(browser: &mut Browser, ports: Ports, kind: &str, sever
         let problem = find(&report(ports, "").await["problems"], "kind")?;
         let diagnosis = run(&["doctor", &endpoint, "-w", "json"], &[]).await.stdout;
         let finding = find(
-            &serde_json::from_str::<Value>(&diagnosis).unwrap()["findings"],
+            &serde_json::from_str::<Value>(&diagnosis).expect("JSON")["findings"],
             "check",
         )?;
         // The first error of a connection can differ from those of the dials that follow it.
@@ -28,7 +28,8 @@ async fn assert_agreement(browser: &mut Browser, ports: Ports, kind: &str, sever
         Some((problem, doctor.stdout, status.stdout))
     })
     .await;
-    let [remedy, link] = [&problem["parts"]["remedy"], &problem["link"]].map(|it| it.as_str().unwrap());
+    let [remedy, link] =
+        [&problem["parts"]["remedy"], &problem["link"]].map(|it| it.as_str().expect("a text"));
     // A build that knows the manual's address prints it before each path.
     let (words, _) = remedy.split_once(" docs/").unwrap_or((remedy, ""));
     for printed in [doctor, status] {

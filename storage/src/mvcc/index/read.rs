@@ -67,11 +67,11 @@ pub(super) fn ascend(
         Node::Inner(inner) => {
             let first = start.map_or(0, |start| inner.child_of(start));
             let last = end.map_or(inner.children.len() - 1, |end| inner.last_child_below(end));
-            for at in first..=last {
+            for (at, child) in inner.children.iter().enumerate().take(last + 1).skip(first) {
                 // Only the outermost children reach beyond the range.
                 let start = if at == first { start } else { None };
                 let end = if at == last { end } else { None };
-                ascend(&inner.children[at].node, start, end, key, visit)?;
+                ascend(&child.node, start, end, key, visit)?;
             }
         }
     }

@@ -249,7 +249,7 @@ fn hash_rows(
 ) -> Result<Digest, Fault> {
     let parts = match shared.projected_size.get() >= parallel::BYTES_MIN {
         true => split(forgotten.compacted.unwrap_or(0), at),
-        false => vec![0..=at],
+        false => std::iter::once(0..=at).collect(),
     };
     let digests = parallel::map("kelson-hash", &parts, |part| {
         hash_part(shared, part, forgotten, bump_row, goes_on)

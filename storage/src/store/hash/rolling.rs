@@ -216,12 +216,12 @@ fn step(hash: u64, word: u64) -> u64 {
 
 fn hash_bytes(kind: Kind, bytes: &[u8]) -> u64 {
     let mut hash = step(kind as u64, bytes.len() as u64);
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
-        hash = step(hash, u64::from_le_bytes(word.try_into().expect("chunks of 8")));
+    let (words, rest) = bytes.as_chunks();
+    for word in words {
+        hash = step(hash, u64::from_le_bytes(*word));
     }
     let mut tail = [0; 8];
-    tail[..words.remainder().len()].copy_from_slice(words.remainder());
+    tail[..rest.len()].copy_from_slice(rest);
     mix(step(hash, u64::from_le_bytes(tail)))
 }
 

@@ -82,7 +82,7 @@ impl Model {
             let own = noise(main << 20, if main.is_multiple_of(40) { 6000 } else { 20 });
             let row = Row {
                 tombstone: false,
-                previous: Some(Revision::new(main - 1, 0)).filter(|_| main.is_multiple_of(3)),
+                previous: main.is_multiple_of(3).then(|| Revision::new(main - 1, 0)),
                 kv: [SECRET, &noise(kind, 900), &own, &[0; 300]].concat().into(),
             };
             self.rows.insert(Revision::new(main, 0), row.clone());

@@ -156,7 +156,10 @@ impl Source {
                     "the latest moment cannot be restored: {rival}. `--timeline {chosen_id}` selects the older one"
                 )));
             }
-            say(&format!("warning: {rival}\n"));
+            // An older timeline has nothing for the latest moment.
+            if target != Target::Latest {
+                say(&format!("warning: {rival}\n"));
+            }
         }
         Ok(())
     }

@@ -44,7 +44,7 @@ pub(super) const COMMAND: Command = Command {
             created ones. A change is selected if it matches all flags. With --namespace and no beginning, the last deletion \
             of that namespace is selected.\n\
             A key that another change has touched too, in between or since, is a conflict. Keys with a lease are skipped. The \
-            write is atomic up to 128 keys and 1 MiB, and is safe to repeat. For Kubernetes, stop kube-controller-manager and \
+            write is atomic up to 128 keys and 1 MiB, and is safe to repeat with the same revisions. For Kubernetes, stop kube-controller-manager and \
             all operators first. A base is unpacked in $TMPDIR.",
     takes: Takes::Operands(&["URL"]),
     flags: &[PERIOD, &[BY], undo::FLAGS, KEY_FLAGS, WRITE_FLAGS, &[TIMELINE, IDENTITY], connection::FLAGS],
@@ -138,6 +138,7 @@ impl Request {
                     time::format(end.time_ms)
                 )));
             }
+            #[expect(clippy::disallowed_methods, reason = "a bucket does not announce a new file")]
             std::thread::sleep(POLL_INTERVAL);
             source.refresh()?;
         }

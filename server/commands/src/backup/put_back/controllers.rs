@@ -42,6 +42,10 @@ fn is_renewed(key: &[u8], cluster: &mut Cluster) -> Result<bool, CallError> {
         return Ok(false);
     };
     for _ in 0..POLLS {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only a second look shows whether the lease is renewed"
+        )]
         std::thread::sleep(POLL_INTERVAL);
         if cluster.value(key)?.as_ref() != Some(&first) {
             return Ok(true);

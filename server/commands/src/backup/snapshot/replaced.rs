@@ -12,12 +12,14 @@ use kelson_storage::encoding::Keyring;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::Database;
 use kelson_storage::tables::Tables;
+use kelson_storage::wal::Wal;
 
 use super::rescue::Rescue;
 use super::revision::higher_revision_hint;
 use crate::common::output::{CommandError, say};
 use kelson_member::config::Config;
 use kelson_member::config::bootstrap::Bootstrap;
+use kelson_member::data::copies::MemberFiles;
 use kelson_member::data::data_dir::{self, is_bbolt};
 use kelson_member::import::adoption::{Source, etcd_paths};
 
@@ -108,7 +110,16 @@ impl Replaced {
 /// values on its disk in plaintext.
 pub(super) fn refuse_encrypted(config: &Config) -> anyhow::Result<()> {
     let database = config.data_dir.join("member").join("snap").join("db");
-    if let Err(Fault::MissingKey { .. }) = Tables::open(Arc::new(ReadOnlyDisk::new()), &database, 0) {
+    // The database may be what was lost, and the log then still shows the key.
+    let wal = MemberFiles::find(&config.data_dir, config.wal_dir.as_deref()).wal;
+    let faults = [
+        Tables::open(Arc::new(ReadOnlyDisk::new()), &database, 0).err(),
+        Wal::check_keys(&ReadOnlyDisk::new(), &wal).err(),
+    ];
+    if faults
+        .iter()
+        .any(|fault| matches!(fault, Some(Fault::MissingKey { .. })))
+    {
         bail!(
             "the data that would be replaced is encrypted, and the restored data would not be. Give the member's \
              --encryption-key-file or --encryption-key-command. If that key is lost, give a new one"

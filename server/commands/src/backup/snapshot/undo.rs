@@ -13,7 +13,7 @@ use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::connection;
 use crate::common::flag::KEYS;
-use crate::common::output::CommandError;
+use crate::common::output::{CommandError, say};
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
@@ -31,7 +31,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut undo = Undo::of(arguments, Origin::Snapshot, Authors::default(), false)?;
     let (input, client) = put_back::connect(arguments)?;
-    let (rewind, merge) = input.read_verified(|database, progress| {
+    let (rewind, merge, newest) = input.read_verified(|database, progress| {
         if let Some(mut history) = undo.namespace_to_find() {
             for_each_change(database, progress, |revision, kv| {
                 if undo.revisions.contains(&revision) {
@@ -55,13 +55,19 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         })?;
         let rewind = undo.rewind(tally)?;
         let merge = put_back::merge(database, *rewind.revisions.end(), rewind.filter.clone(), progress)?;
-        Ok((rewind, merge))
+        Ok((rewind, merge, database.newest()?.0))
     })?;
+    let mut cluster = Cluster::new(client);
+    if *undo.revisions.end() == u64::MAX && cluster.revision()? > newest {
+        say(&format!(
+            "warning: the snapshot ends at revision {newest}, so the cluster's later changes are not undone\n"
+        ));
+    }
     undo.run(
         &rewind,
         &merge,
         &put_back::name_of(arguments),
-        &mut Cluster::new(client),
+        &mut cluster,
         output,
     )
 }

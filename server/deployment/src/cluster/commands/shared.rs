@@ -95,7 +95,7 @@ pub(super) fn connect(
     let record = Record::read(directory.root())?;
     let mut cluster = connect_as(arguments, directory, locations, task, false)?;
     prepare_new_members(&mut cluster, directory)?;
-    keep_recipients(&mut cluster, directory)?;
+    cluster.derive(directory, keep_recipients)?;
     encrypt_new_backups(&mut cluster, directory)?;
     if let Some(record) = record {
         let world = cluster.world();
@@ -214,7 +214,7 @@ pub(super) fn prepare_new_members(cluster: &mut Cluster, directory: &mut Directo
 
 /// Plans to give the directory the recipient that [`encrypt_new_backups`] has added in another checkout. A
 /// pipeline commits nothing, so each of its later runs would otherwise try to remove that recipient.
-fn keep_recipients(cluster: &mut Cluster, directory: &mut Directory) -> anyhow::Result<()> {
+fn keep_recipients(cluster: &Cluster, directory: &mut Directory) -> anyhow::Result<bool> {
     let mut has_changed = false;
     for site in cluster
         .sites
@@ -230,11 +230,7 @@ fn keep_recipients(cluster: &mut Cluster, directory: &mut Directory) -> anyhow::
             has_changed = true;
         }
     }
-    if has_changed {
-        cluster.reload(directory)
-    } else {
-        Ok(())
-    }
+    Ok(has_changed)
 }
 
 /// Plans a recipient for each encrypted member whose backups the run turns on, or sends to another place.

@@ -20,6 +20,7 @@ use super::desired::Scope;
 use super::observe::{Held, ReadsFacts, Site, reverting_flag};
 use super::world::{Data, Intent};
 use crate::setup::certificate::Certificate;
+use crate::setup::peer_list;
 use crate::setup::trust_log::{Change, Log};
 use kelson_member::base::escape::hex;
 
@@ -171,11 +172,22 @@ impl Deployments {
                         true => runs_with(site, item, value),
                         false => sites.iter().any(|other| runs_with(other, item, value)),
                     };
+                    // Someone may have put an earlier value back on the machine itself.
+                    let is_reverted = site.is_serving() && self.record.has_arrived(name, item);
                     is_proven
-                        && (self.is_meant(index, item)
+                        && (is_reverted
+                            || self.is_meant(index, item)
                             || !self.record.standing(name, item, value).is_superseded)
                 });
-                self.record.deploy(name, &values);
+                self.record.deploy(
+                    if site.is_serving() {
+                        Mark::Deployed
+                    } else {
+                        Mark::Missed
+                    },
+                    name,
+                    &values,
+                );
             }
             if sites
                 .iter()
@@ -214,7 +226,7 @@ impl Deployments {
         }
         if site.runs_installed_files() {
             let values = self.pending(site);
-            self.record.deploy(name, &values);
+            self.record.deploy(Mark::Deployed, name, &values);
         }
     }
 
@@ -298,6 +310,20 @@ impl Deployments {
         if !site.intent.is_managed() || site.remote.is_err() {
             return held;
         }
+        let serials = site
+            .wanted
+            .peer_certificate()
+            .map(|certificate| self.serials_with_key_of(&certificate));
+        if serials
+            .iter()
+            .flatten()
+            .any(|serial| peer_list::has(&site.wanted.files, serial))
+        {
+            held.revocation = Some(format!(
+                "the cluster directory has the peer key that was revoked when this member left the cluster, so this copy is outdated. \
+                 Run 'kelson cluster pull {directory}', and then run this command again"
+            ));
+        }
         let mut doubts = BTreeMap::<_, Vec<_>>::new();
         for item in self.items(site) {
             let installed = item.on_machine(&site.facts);
@@ -311,8 +337,12 @@ impl Deployments {
                 _ if self.claims.is_recovery => Occasion::Recover,
                 _ => Occasion::Replace,
             };
-            let is_edited_on_machine =
-                self.record.standing(&site.wanted.name, &item, &installed) == Standing::default();
+            let (name, record) = (&site.wanted.name, &self.record);
+            let own = record.standing(name, &item, &installed);
+            let is_reverted = own.is_superseded
+                && record.has_arrived(name, &item)
+                && !record.is_pending(name, &item, &installed);
+            let is_edited_on_machine = own == Standing::default() || is_reverted;
             let verdicts = self.standings(sites, index, &item).into_iter().map(|standing| {
                 let difference = Difference {
                     standing,

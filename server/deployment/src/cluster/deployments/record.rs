@@ -20,14 +20,17 @@ pub(super) enum Mark {
     Found,
     Sent,
     Deployed,
+    /// Other members run with the value, while this one was down.
+    Missed,
     /// A change with the value has broken a member, and was rolled back.
     Failed,
 }
 
-const MARKS: [(Mark, &str); 4] = [
+const MARKS: [(Mark, &str); 5] = [
     (Mark::Found, "found"),
     (Mark::Sent, "sent"),
     (Mark::Deployed, "deployed"),
+    (Mark::Missed, "missed"),
     (Mark::Failed, "failed"),
 ];
 
@@ -46,7 +49,7 @@ impl Line {
     }
 
     fn is_deployment(&self) -> bool {
-        matches!(self.mark, Mark::Found | Mark::Deployed)
+        matches!(self.mark, Mark::Found | Mark::Deployed | Mark::Missed)
     }
 }
 
@@ -210,8 +213,8 @@ impl Record {
         self.insert(member, item.clone(), line);
     }
 
-    /// Records that `member` has these new values.
-    pub(super) fn deploy(&mut self, member: &str, values: &[(Item, Value)]) {
+    /// Records that `member` has these new values, or has missed them.
+    pub(super) fn deploy(&mut self, mark: Mark, member: &str, values: &[(Item, Value)]) {
         // A variable without a line was absent, and that absence is superseded now.
         let was_absent = |(item, value): &&(Item, Value)| {
             value.is_some()
@@ -223,7 +226,7 @@ impl Record {
             self.push(Mark::Deployed, member, item, &None);
         }
         for (item, value) in values {
-            self.push(Mark::Deployed, member, item, value);
+            self.push(mark, member, item, value);
         }
     }
 
@@ -257,6 +260,12 @@ impl Record {
     pub(super) fn is_partial(&self) -> bool {
         let mut lines = self.members.values().flat_map(BTreeMap::values).flatten();
         lines.any(|line| line.mark == Mark::Found)
+    }
+
+    /// Whether the member's machine has had the current value, so that any other there is a later edit.
+    pub(super) fn has_arrived(&self, member: &str, item: &Item) -> bool {
+        let current = self.lines(member, item).rfind(|line| line.is_deployment());
+        current.is_some_and(|line| line.mark != Mark::Missed)
     }
 
     /// Whether `value` was sent, and has had no outcome yet.

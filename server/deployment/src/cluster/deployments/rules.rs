@@ -26,7 +26,7 @@ pub(super) struct Difference {
     pub is_meant: bool,
     /// Whether no line has the directory's value, and the copy may be older than the record.
     pub may_predate_record: bool,
-    /// Whether no line has the machine's value, because someone has edited it there.
+    /// Whether someone has edited the value on the machine.
     pub is_edited_on_machine: bool,
     /// Whether the value says where the data is.
     pub is_place: bool,

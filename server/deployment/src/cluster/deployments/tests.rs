@@ -492,6 +492,44 @@ fn a_rescue_follows_the_table() {
 }
 
 #[test]
+fn a_revert_on_the_machines_is_kept_and_then_recorded() {
+    let (lab, first) = Lab::running();
+    let (good, harmful) = (
+        edited(&first, ALL, "FIRST", "1"),
+        edited(&first, ALL, "FIRST", "2"),
+    );
+    for copy in [&good, &harmful] {
+        assert_eq!(lab.run(copy, Command::Apply, PLAIN), Ending::Done);
+    }
+    for machine in &lab.machines {
+        set(&mut machine.borrow_mut().files, "FIRST", "1");
+        machine.borrow_mut().start();
+    }
+    assert_eq!(lab.run(&harmful, Command::Restore, PLAIN), Ending::Done);
+    assert_eq!(lab.run(&good, Command::Apply, PLAIN), Ending::Done);
+    lab.reinstall(2);
+    assert_eq!(lab.run(&good, Command::Replace(2), PLAIN), Ending::Done);
+    assert_eq!(lab.values("FIRST"), ["1"; 3]);
+}
+
+#[test]
+fn a_member_that_has_missed_a_value_has_not_reverted_it() {
+    let (lab, first) = Lab::running();
+    let (old, new) = (
+        edited(&first, ALL, "FIRST", "1"),
+        edited(&first, ALL, "FIRST", "2"),
+    );
+    for (copy, is_off) in [(&old, false), (&new, true)] {
+        lab.machines[2].borrow_mut().is_off = is_off;
+        assert_eq!(lab.run(copy, Command::Apply, PLAIN), Ending::Done);
+    }
+    lab.machines[2].borrow_mut().is_off = false;
+    lab.lose_data(2);
+    assert_eq!(lab.run(&new, Command::Replace(2), PLAIN), Ending::Done);
+    assert_eq!(lab.values("FIRST"), ["2"; 3]);
+}
+
+#[test]
 fn a_copy_that_may_be_older_than_the_record_has_no_new_values() {
     let (lab, first) = Lab::running();
     let (old, current) = (

@@ -40,6 +40,8 @@ pub(crate) struct Held {
     pub files: BTreeSet<String>,
     /// Why the machine must not get the whole cluster directory, even without these.
     pub refusal: Option<String>,
+    /// Why the machine must not get the directory's peer certificate.
+    pub revocation: Option<String>,
 }
 
 /// Returns the re-created member `wanted`, on a machine that keeps its own `kept_files`. The machine also

@@ -511,7 +511,9 @@ impl<R: ReadsFacts> Site<R> {
                 .obstacle(directory)
                 .filter(|_| self.may_start_with_own_settings())
         };
+        let gets_certificate = self.final_scope().has_file(&self.wanted, "peer.crt");
         invalid_delivery
+            .or_else(|| self.held.revocation.clone().filter(|_| gets_certificate))
             .or_else(|| self.contradiction(directory))
             .or_else(|| {
                 self.held

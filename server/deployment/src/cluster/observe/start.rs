@@ -3,7 +3,6 @@
 use super::validity;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::remote::facts::Facts;
-use crate::setup::peer_list;
 use crate::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 
 /// Returns why `member` could not start on its machine, with the remedy. `directory` is the path of the
@@ -12,16 +11,7 @@ pub(super) fn obstacle(member: &DesiredMember, facts: &Facts, directory: &str) -
     ignored_settings(facts)
         .or_else(|| missing_files(member, facts, directory))
         .or_else(|| validity::obstacle_to_start(member, facts, directory))
-        .or_else(|| revoked_certificate(member, directory))
         .or_else(|| taken_port(member, facts))
-}
-
-fn revoked_certificate(member: &DesiredMember, directory: &str) -> Option<String> {
-    peer_list::has(&member.files, &member.peer_certificate()?.serial()).then(|| {
-        format!(
-            "its peer certificate was revoked when it left the cluster. Run 'kelson cluster pull {directory}'"
-        )
-    })
 }
 
 fn ignored_settings(facts: &Facts) -> Option<String> {

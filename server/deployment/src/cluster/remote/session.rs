@@ -17,9 +17,10 @@ const RUN_SCRIPT: &str = r#"IFS= read -r SCRIPT && eval "$(printf %b "$SCRIPT")"
 /// Runs the shell command `$0` through sudo, with two named pipes in place of its input and its output.
 ///
 /// sudo can log its own streams, and those would have the keys. This shell keeps the output pipe open, so
-/// that the reader ends even if sudo runs nothing. `/dev/shm` has room when the disks are full.
+/// that the reader ends even if sudo runs nothing. The pipes are in memory, because the disks may be full.
+/// sudo may have a `/dev/shm` of its own, so the login's runtime directory is preferred.
 const RELAY: &str = concat!(
-    r#"D=$(mktemp -d -p /dev/shm 2> /dev/null || mktemp -d) && mkfifo "$D/in" "$D/out" || exit; "#,
+    r#"D=$(mktemp -d -p "${XDG_RUNTIME_DIR:-/dev/shm}" 2> /dev/null || mktemp -d) && mkfifo "$D/in" "$D/out" || exit; "#,
     r#"exec 3<&0; cat <&3 2> /dev/null > "$D/in" & IN=$! ; cat "$D/out" & OUT=$! ; exec 4> "$D/out"; "#,
     r#"sudo -n sh -c "$0" "$D" "$@" < /dev/null >&2 3<&- 4>&-; "#,
     r#"exec 4>&-; kill $IN 2> /dev/null; rm -r "$D"; wait $OUT"#,

@@ -182,7 +182,7 @@ fn plan_list(
 }
 
 /// Extends each revocation that no machine has got yet to the certificates `learned`, which the directory did
-/// not know when the revocation was made.
+/// not know when the revocation was made. Any revocation is also extended to the renewals of its keys.
 fn complete_undelivered_revocations(
     directory: &mut Directory,
     machines: &[Installation],
@@ -197,16 +197,25 @@ fn complete_undelivered_revocations(
         .fold(Log::read(directory, &member)?, |log, machine| {
             log.without(&machine.source.log)
         });
-    for name in learned.common_names().collect::<BTreeSet<_>>() {
-        if !undelivered.changes().any(|change| {
+    let list = Revoked::read(directory)?;
+    let record = directory
+        .read_if_present(clients::FILE)?
+        .and_then(|contents| Issued::parse(&contents))
+        .unwrap_or_default();
+    for name in record.common_names().collect::<BTreeSet<_>>() {
+        let mut serials = record.serials_of_revoked_keys(name, |serial| list.has_serial(serial))?;
+        if undelivered.changes().any(|change| {
             change
                 == Change::Revocation {
                     client: &bounded(name),
                 }
         }) {
+            serials.extend(learned.serials_of(name)?);
+        }
+        serials.retain(|serial| !list.has_serial(serial));
+        if serials.is_empty() {
             continue;
         }
-        let serials = learned.serials_of(name)?.into_iter().collect();
         notes.push(match Authority::read(directory, CLIENT_CA) {
             Ok(authority) => {
                 revocation::add_to_list(directory, &authority, name, &serials)?;

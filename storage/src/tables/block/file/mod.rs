@@ -350,7 +350,7 @@ impl BlockFile {
 
     /// Verifies the checksums of `content`, which holds consecutive blocks from `first` on.
     fn check_blocks(&self, first: u64, content: &[u8]) -> io::Result<()> {
-        for (number, block) in (first..).zip(content.chunks_exact(BLOCK_BYTES)) {
+        for (number, block) in (first..).zip(content.as_chunks::<BLOCK_BYTES>().0) {
             if self.group(number)?.get(place_in_group(number)) != block_crc(number, block) {
                 return Err(self.damaged(block_offset(number), "block checksum mismatch"));
             }
@@ -494,7 +494,7 @@ impl BlockFile {
             self.run
                 .write(&*self.file, number, content)
                 .map_err(|error| self.failed("write", error))?;
-            for (number, block) in (number..).zip(content.chunks_exact(BLOCK_BYTES)) {
+            for (number, block) in (number..).zip(content.as_chunks::<BLOCK_BYTES>().0) {
                 group.set(place_in_group(number), block_crc(number, block));
             }
             self.checksums.changed(group_of(number));
@@ -553,7 +553,7 @@ impl BlockFile {
             content.resize((blocks.end - first) as usize * BLOCK_BYTES, 0);
             self.read_run(first, &mut content)
                 .map_err(|error| self.fault(error))?;
-            for (number, block) in blocks.zip(content.chunks_exact(BLOCK_BYTES)) {
+            for (number, block) in blocks.zip(content.as_chunks::<BLOCK_BYTES>().0) {
                 group.set(place_in_group(number), block_crc(number, block));
             }
             self.checksums.changed(group_of(first));

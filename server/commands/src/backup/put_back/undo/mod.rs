@@ -32,7 +32,7 @@ use crate::backup::authors::Authors;
 use crate::backup::diff;
 use crate::common::arguments::Arguments;
 use crate::common::flag::Flag;
-use crate::common::output::CommandError;
+use crate::common::output::{CommandError, say};
 use kelson_member::base::key_text::{bounded, escape};
 
 /// The flags that select revisions, and say what to do about conflicts.
@@ -52,6 +52,8 @@ pub(crate) struct Undo {
     authors: Authors,
     /// Whether a flag says where the selection begins.
     has_start: bool,
+    /// Whether a time says so.
+    has_start_time: bool,
 }
 
 /// How to get the state of each touched key before its first selected change.
@@ -103,6 +105,7 @@ impl Undo {
             revisions,
             authors,
             has_start,
+            has_start_time,
         })
     }
 
@@ -177,8 +180,16 @@ impl Undo {
         output: &mut dyn Write,
     ) -> Result<(), CommandError> {
         let tally = &rewind.tally;
-        let (steps, remarks) = self.plan(tally, merge, cluster)?;
         let (first, last) = tally.revisions().unwrap_or(0..=0).into_inner();
+        // A deleted key is absent from any other cluster too, so no conflict would show the mistake.
+        let revision = cluster.revision()?;
+        if revision < last {
+            return Err(CommandError::Failed(format!(
+                "the cluster is at revision {revision}, so it has not had the changes of {source} up to revision {last}; check \
+                 --endpoints, or use `put-back` to copy keys into another cluster"
+            )));
+        }
+        let (steps, remarks) = self.plan(tally, merge, cluster)?;
         let heading = format!(
             "changes to undo: {}, at revisions {first} to {last} of {source}",
             tally.changes()
@@ -199,6 +210,12 @@ impl Undo {
             repeat: &format!("it is safe to repeat the command with --from-revision {first} --to-revision {last} instead of times"),
         };
         let written = self.job.finish(plan, cluster)?;
+        if self.has_start_time && !self.job.should_write {
+            say(&format!(
+                "a relative time moves with the clock; to apply exactly this plan, replace the times with --from-revision {first} \
+                 --to-revision {last}\n"
+            ));
+        }
         Ok(write!(
             output,
             "{}",

@@ -106,7 +106,7 @@ fn a_recreated_member_keeps_what_is_held_unless_it_could_not_start_with_that() {
     let held = Held {
         variables: [QUOTA.to_owned()].into(),
         files: ["bucket.json".to_owned()].into(),
-        refusal: None,
+        ..Held::default()
     };
     for (installed, expected, gets_file) in [
         (Some("8GiB"), Some("8GiB"), false),
