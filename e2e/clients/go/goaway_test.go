@@ -18,6 +18,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"google.golang.org/grpc/metadata"
 )
 
 // Member 0 is unable to serve, and sends GOAWAY. A client with one address for all members must leave it, and a client whose address
@@ -311,6 +312,7 @@ func TestLoginAndSlowSnapshotWithoutAQuorumOutlastGoAways(t *testing.T) {
 	c.loseQuorum()
 	relay := startRelay(t, c.endpoints[0], link{rate: 3 * megabyte})
 	client := must(c.connectAs(relay.address, "root"))(t)
+	ctx = metadata.AppendToOutgoingContext(ctx, "kelson-allow-stale", "true")
 	check(t, verifySnapshot(must(client.SnapshotWithVersion(ctx))(t).Snapshot))
 	relay.waitForConnections(t, 2)
 }

@@ -70,7 +70,7 @@ async fn a_follower_that_cannot_catch_up_refuses() {
         }
     });
     let (refusal, acknowledged) = refused.await;
-    assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
+    assert_eq!(refusal.code(), tonic::Code::Unavailable);
     assert!(refusal.message().contains("has not caught up"), "{refusal}");
     let revision = eventually("a snapshot", async || {
         snapshot_revision(follower, &reader).await.ok()

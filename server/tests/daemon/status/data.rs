@@ -52,6 +52,8 @@ async fn keys_and_writes_are_broken_down_by_prefix() {
     }
 
     let text = member.command(&["--prefix", HOSTILE_TEXT]).await.stdout;
+    // A busy machine makes some puts slow, and that list has all keys.
+    let text = text.split("Slow requests").next().unwrap();
     assert!(
         text.contains(&format!("{HOSTILE_TEXT}k\n")) && !text.contains("/registry/"),
         "{text}"

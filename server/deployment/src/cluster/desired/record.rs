@@ -268,7 +268,8 @@ fn ids_of(identity: &Identity) -> String {
 
 fn delete(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+        // A read-only file system refuses to delete even a file that does not exist.
+        Err(error) if !matches!(path.try_exists(), Ok(false)) => {
             Err(anyhow!("cannot delete {}: {error}", path.display()))
         }
         _ => Ok(()),
