@@ -48,6 +48,6 @@ def test_a_file_that_cannot_be_read_is_not_taken_for_absent(site):
 
 
 def test_an_unreadable_key_of_the_workstation_gets_a_warning(site):
-    output = site.run(f"rm peer-ca.key; mkdir archive.key; {DRY_RUN}")
+    output = site.run(f"rm peer-ca.key archive.key; mkdir archive.key; {DRY_RUN}")
     expect("not checked for a copy of archive.key", output)
     assert "peer-ca.key" not in output
