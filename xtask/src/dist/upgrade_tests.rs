@@ -50,9 +50,10 @@ fn upgrades() -> Vec<(String, TempDir)> {
             release::commit_of(&workspace(), version).unwrap(),
             "deploy docs LICENSE CHANGELOG.md",
         );
-        // The notices of the crates are generated.
+        // The notices of the crates are generated, and the releases before 0.11.0 lack the file for
+        // needrestart.
         format!(
-            "mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}; touch {name}/{CRATE_NOTICES}"
+            "mkdir {name}; git -C \"$WORKSPACE\" archive {commit} {paths} | tar -x -C {name}; touch {name}/{CRATE_NOTICES} {name}/deploy/debian/needrestart.conf"
         )
     };
     let target = match std::env::var("KELSON_UPGRADE_TO") {
