@@ -39,7 +39,7 @@ const SEARCHED_SEGMENTS: usize = 256;
 pub(super) const COMMAND: Command = Command {
     name: "archive undo",
     synopsis: "URL (--since TIME | --from-revision N | --namespace N) [flags]",
-    summary: "Take back selected changes in a running cluster.",
+    summary: "Revert selected changes in a running cluster.",
     about: "Return each key to its state before the first selected change: restore overwritten and deleted keys, and delete \
             created ones. A change is selected if it matches all flags. With --namespace and no beginning, the last deletion \
             of that namespace is selected.\n\

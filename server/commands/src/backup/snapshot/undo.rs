@@ -19,7 +19,7 @@ use crate::common::output::{CommandError, say};
 pub(super) const COMMAND: Command = Command {
     name: "snapshot undo",
     synopsis: "FILE (--from-revision N | --namespace N) [flags]",
-    summary: "Take back the changes of some revisions in a running cluster.",
+    summary: "Revert the changes of some revisions in a running cluster.",
     about: "As `archive undo`, with a snapshot that was taken after the changes and before their compaction. The cluster may \
             be Kelson or etcd. A snapshot has neither the times nor the authors of its changes.\n\
             The old values are kept in $TMPDIR, and compressed or piped input is unpacked there.",
