@@ -47,6 +47,11 @@ def members(node):
     return {member["name"]: member["ID"] for member in listed}
 
 
+def manage(workstation, *commands):
+    for command in commands:
+        print(workstation.run(f"kelson cluster {command} --yes"))
+
+
 def wait_for_mirror_pod(api, node):
     def is_ready():
         pod = api.get(f"api/v1/namespaces/kube-system/pods/etcd-{node.name}") or {"status": {}}
@@ -85,6 +90,7 @@ def test_kubeadm_init_join_and_reset(lab):
     load_images(nodes, kelson_image(kelson(), KELSON_IMAGE), *map(component_image, COMPONENTS))
 
     api = init(workstation, first)
+    manage(workstation, f"pull prod {first.address}", "apply prod --set ETCD_QUOTA_BACKEND_BYTES=8GiB")
 
     with ApiWriter(api) as writer:
         names = {first.name}
@@ -97,6 +103,12 @@ def test_kubeadm_init_join_and_reset(lab):
             wait_for_mirror_pod(api, node)
             assert etcdctl(node, f"get --keys-only /registry/minions/{node.name}").split() == [f"/registry/minions/{node.name}"]
 
+        doctor = "(cd prod; . ./cluster.env; kelson doctor)"
+        assert "differ in their quotas" in workstation.run(doctor)
+        assert "kelson cluster pull" in workstation.attempt("kelson cluster apply prod --yes")[1]
+        manage(workstation, "pull prod", "apply prod")
+        assert "differ" not in workstation.run(doctor)
+
         # The first member to be removed is the leader.
         leader = members(first)[others[-1].name]
         etcdctl(first, f"move-leader {leader:x}")
@@ -108,7 +120,9 @@ def test_kubeadm_init_join_and_reset(lab):
             eventually("the removed member's exit", lambda node=node, id=container: container_status(node, id)["state"] == "CONTAINER_EXITED", 60)
             assert container_status(node, container)["exitCode"] == 0
             node.run("kubeadm reset phase cleanup-node")
+            manage(workstation, f"remove prod {node.name}")
             writer.wait_for_write()
+        manage(workstation, "apply prod")
         assert not writer.lost()
         print(f"{len(writer.acknowledged)} writes; the longest gap was {writer.longest_gap():.1f} s")
 
@@ -136,6 +150,7 @@ def test_kubeadm_upgrades_the_image_and_only_an_edit_of_the_manifest_downgrades_
     # The runtime reports identical images under one name, so the newer one gets another link.
     load_images([node], image, replace(image, names=[newer], links={**image.links, "newer": "var"}), *map(component_image, COMPONENTS))
     api = init(workstation, node)
+    manage(workstation, f"pull prod {node.address}", "apply prod --set ETCD_QUOTA_BACKEND_BYTES=8GiB")
     certificate = node.root / PKI[1:] / "etcd/server.crt"
     manifest = node.root / MANIFESTS[1:] / "etcd.yaml"
 
@@ -149,6 +164,7 @@ def test_kubeadm_upgrades_the_image_and_only_an_edit_of_the_manifest_downgrades_
         assert runs(newer)
         renewed_certificate = certificate.read_text()
         assert renewed_certificate != first_certificate
+        assert json.loads(workstation.run("(cd prod; . ./cluster.env; kelson status -w json)"))["database"]["quota_bytes"] == 8 << 30
         writer.wait_for_write()
 
         assert "Skipping etcd upgrade" in upgrade(api, node, KELSON_IMAGE)

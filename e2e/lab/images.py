@@ -32,6 +32,7 @@ class Image:
     """The target of each symbolic link, by the link's path without the leading slash."""
     data_directory: str = ""
     """A working directory that the user 65532 owns, without the leading slash."""
+    user: str = "0:0"
 
     def save(self, path: Path) -> None:
         """Writes an archive in the format of `docker save`."""
@@ -41,7 +42,7 @@ class Image:
             digest = hashlib.file_digest(layer, "sha256").hexdigest()
             layer.seek(0)
             archive.addfile(archive.gettarinfo(arcname="layer.tar", fileobj=layer), layer)
-            settings = {"Env": [f"PATH=/{PROGRAMS}"], "User": "0:0", "WorkingDir": f"/{self.data_directory}", "Entrypoint": list(self.entrypoint)}
+            settings = {"Env": [f"PATH=/{PROGRAMS}"], "User": self.user, "WorkingDir": f"/{self.data_directory}", "Entrypoint": list(self.entrypoint)}
             config = {
                 "os": "linux",
                 "architecture": ARCHITECTURES[platform.machine()],

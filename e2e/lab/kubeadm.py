@@ -32,6 +32,7 @@ KELSON_IMAGE = f"{REGISTRY}/kelson/etcd:3.7.1-kelson"
 MANIFESTS = "/etc/kubernetes/manifests"
 ADMIN_KUBECONFIG = "/etc/kubernetes/super-admin.conf"
 KUBEADM_API = "kubeadm.k8s.io/v1beta4"
+CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 BALANCER_ADDRESS = "10.0.0.99"
 # It passes TCP through, and checks each API server at HAProxy's default interval of 2 s.
 BALANCER_CONFIG = f"""global
@@ -108,6 +109,13 @@ class ControlPlane:
     def load(self, *images: Image) -> None:
         """Imports more images on all nodes."""
         load_images(self.nodes, *images)
+
+    def start_controllers(self) -> None:
+        """Adds the static pods of the controller manager and the scheduler to all nodes."""
+        self.load(*map(component_image, CONTROLLERS))
+        phases = [f"{phase} {name.removeprefix('kube-')}" for name in CONTROLLERS for phase in ("kubeconfig", "control-plane")]
+        on_each(self.nodes, lambda node: _run_phases(node, *phases))
+        eventually("the controllers", lambda: all(running_container(node, name) for node in self.nodes for name in CONTROLLERS), interval=1)
 
     def writer(self) -> ApiWriter:
         """Returns a client that writes through the controlPlaneEndpoint during a `with` block."""

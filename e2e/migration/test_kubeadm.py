@@ -5,14 +5,15 @@ import signal
 import subprocess
 import time
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 
-from e2e.lab.images import Image, image_of
+from e2e.lab.images import Image, image_of, kelson_image
 from e2e.lab.kubeadm import ETCD_IMAGE, KELSON_IMAGE, MANIFESTS, ControlPlane
 from e2e.lab.kubeadm_node import PKI, REGISTRY, running_container
 from e2e.lab.site import expect
-from e2e.lab.tools import program
+from e2e.lab.tools import kelson, program
 from e2e.lab.waiting import eventually
 from e2e.lab.writer import writing
 
@@ -142,7 +143,7 @@ def test_kubeadms_static_pods_move_and_return(lab, size):
     migration.fails(adopt.replace(KELSON_IMAGE, f"{REGISTRY}/mistyped"), "etcd was not stopped")
     with migration.plane.writer() as writer, migration.application():
         expect(f"imageRepository: {REGISTRY}/kelson\n", migration.switch(writer, adopt, KELSON_IMAGE))
-        migration.fails("kelson cluster apply prod --yes", "kubeadm manages the member")
+        migration.run("cd prod; . ./cluster.env; kelson doctor")
         migration.edit_store(first, with_flag("--compact-near-quota=true"))
         migration.serves(writer, KELSON_IMAGE)
         expect("removes --compact-near-quota", migration.switch(writer, LEAVE, ETCD_IMAGE))
@@ -160,6 +161,20 @@ def test_a_broken_image_is_rolled_back_within_the_announced_outage(lab, size):
         migration.switch(writer, f"{LEAVE} --image {BROKEN_IMAGE}", KELSON_IMAGE, rolls_back=True)
         migration.switch(writer, LEAVE, ETCD_IMAGE)
     migration.check_round_trip()
+
+
+def test_an_image_without_a_container_and_another_runtime_cost_no_long_outage(lab):
+    migration = Migration(lab, 1)
+    (node,) = migration.nodes
+    node.run("""systemd-run -q containerd --address /run/other/containerd.sock --root /var/lib/other --state /run/other
+        cp /etc/crictl.yaml /srv; sed -i s,/run/containerd,/run/other, /etc/crictl.yaml; until crictl pods; do sleep 1; done""")
+    migration.fails(migration.adopt, "it asks another container runtime than the kubelet's")
+    node.run("cp /srv/crictl.yaml /etc")
+    migration.plane.load(replace(kelson_image(kelson(), BROKEN_IMAGE), user="unknown"))
+    with migration.plane.writer() as writer:
+        output = migration.switch(writer, migration.adopt.replace(KELSON_IMAGE, BROKEN_IMAGE), ETCD_IMAGE, rolls_back=True)
+    expect("CreateContainerError", output)
+    assert all(measured <= 2 * announced for measured, announced in migration.outages), migration.outages
 
 
 @SIZES

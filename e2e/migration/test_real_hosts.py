@@ -2,6 +2,7 @@
 
 import pytest
 
+from e2e.docs.bucket import Bucket
 from e2e.lab.site import expect
 from e2e.lab.tools import kelson, require
 from e2e.lab.waiting import eventually
@@ -69,6 +70,26 @@ def test_leave_reads_the_settings_behind_a_shell(lab):
     expect("Clients will wait for about", output)
     assert "Not checked" not in output
     layout.serves("etcd")
+
+
+def test_adopt_starts_kelson_with_further_settings_and_an_archive(lab):
+    layout = Plain(lab, 1)
+    (host,) = layout.members
+    credentials = "AWS_ACCESS_KEY_ID=kelson AWS_SECRET_ACCESS_KEY=right-secret"
+    bucket = Bucket(lab, credentials)
+    for one in (layout.workstation, host):
+        bucket.introduce(one)
+    variables = f"{credentials} AWS_REGION=us-east-1 AWS_ENDPOINT_URL=https://s3.example.com"
+    adopt = f"{variables} {layout.adopt} --archive-url s3://backups/prod --set ETCD_QUOTA_BACKEND_BYTES=8GiB"
+    pids = layout.pids()
+    layout.fails(adopt.replace("right-secret", "wrong-secret"), "could not back up")
+    layout.fails(f"{adopt} --set ETCD_ENCRYPTION_KEY_FILE=/etc/kelson/missing", "does not have /etc/kelson/missing")
+    assert layout.pids() == pids
+    layout.run(adopt)
+    layout.serves("kelson")
+    expect(f'"quota_bytes":{8 << 30}', layout.run("kelson status -w json | jq -c ."))
+    layout.run('(cd prod; . ./cluster.env; kelson archive verify "$ARCHIVE" --identity archive.key)')
+    expect("nothing to change", layout.run("kelson cluster apply prod --yes"))
 
 
 def test_leave_is_not_refused_for_settings_that_etcd_does_not_use(lab):

@@ -1,4 +1,4 @@
-//! The systemd drop-ins that both `machine.sh` and the migration agent read or write.
+//! The systemd drop-ins that both `systemd.sh` and the migration agent read or write.
 //!
 //! The script receives these values as shell variables, so that each name and each text is defined once.
 
@@ -22,7 +22,7 @@ pub(crate) fn block_text(path: &str) -> String {
     format!("[Unit]\nConditionPathExists=!{path}\n")
 }
 
-/// Returns the shell assignments with which `machine.sh` expects to be started. `BLOCK_FORMAT` is
+/// Returns the shell assignments with which `systemd.sh` expects to be started. `BLOCK_FORMAT` is
 /// [`block_text`] as a format for `printf`.
 pub(crate) fn shell_variables() -> String {
     format!(

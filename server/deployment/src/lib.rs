@@ -13,5 +13,6 @@ pub mod cluster;
 mod drop_ins;
 mod durable;
 pub mod host_migration;
+pub mod pod_launch;
 pub mod setup;
 pub mod shrink;

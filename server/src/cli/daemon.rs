@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use super::EXIT_SYNTAX;
 use kelson_commands::common::command::Command;
 use kelson_commands::common::output::{print, say};
+use kelson_deployment::pod_launch::Launch;
 use kelson_member::base::descriptors;
 use kelson_member::base::runtime::Runtime;
 use kelson_member::config::diagnostics::Note;
@@ -19,8 +20,20 @@ pub(super) fn run(arguments: &[String], environment: &[(String, String)], progra
     if arguments.first().is_some_and(|first| first == "-V") {
         return end(Ending::Version);
     }
-    match Config::load(arguments, environment, config::default_route_address) {
-        Ok((config, notes)) => serve(config, &notes, environment),
+    let launch = match Launch::begin(arguments, environment) {
+        Ok(launch) => launch,
+        Err(cause) => return end(Ending::Invalid(format!("{cause:#}"))),
+    };
+    let arguments = launch
+        .as_ref()
+        .map_or_else(|| arguments.to_vec(), Launch::arguments);
+    match Config::load(&arguments, environment, config::default_route_address) {
+        Ok((config, notes)) => {
+            let code = serve(config, &notes, environment, launch.as_ref());
+            logging::flush();
+            launch.inspect(Launch::restart_if_requested);
+            code
+        }
         Err(Ending::Help) => printed(&usage::with_commands(&program.list_of_commands())),
         Err(Ending::Invalid(message)) => {
             log_to_stderr();
@@ -31,7 +44,12 @@ pub(super) fn run(arguments: &[String], environment: &[(String, String)], progra
     }
 }
 
-fn serve(config: Config, notes: &[Note], environment: &[(String, String)]) -> ExitCode {
+fn serve(
+    config: Config,
+    notes: &[Note],
+    environment: &[(String, String)],
+    launch: Option<&Launch>,
+) -> ExitCode {
     // Before the log files are created.
     follow_member(&config.data_dir);
     if let Err(cause) = logging::start(&config.log, config.log_rotation.as_ref()) {
@@ -40,6 +58,7 @@ fn serve(config: Config, notes: &[Note], environment: &[(String, String)]) -> Ex
         return refuse(&cause);
     }
     logging::die_of_panics();
+    launch.inspect(|launch| launch.log());
     for note in notes {
         note.log();
     }

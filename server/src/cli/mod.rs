@@ -142,7 +142,7 @@ pub fn main() -> ExitCode {
         Some("etcd" | "kelson") => &words[1..],
         Some("etcdctl" | "etcdutl") => return execute_etcd_tool(&words[0]),
         Some(host_migration::script::COMMAND) => return host_migration::script::main(&words[1..]),
-        Some(host_migration::protocol::AGENT_COMMAND) => return host_migration::agent::main(),
+        Some(host_migration::protocol::AGENT_COMMAND) => return host_migration::agent::main(&words[1..]),
         _ => &words[..],
     };
     let is_command = names_a_command(words);

@@ -87,6 +87,13 @@ impl Cluster {
             Remote::open(&layout.ssh_user, &member.address, Some(&member.tunnel_targets))
         };
         let remotes = machine::open_all(&layout.members, open);
+        let remotes = concurrently(layout.members.iter().zip(remotes), |(member, remote)| {
+            let mut remote = remote?;
+            if member.is_static_pod() {
+                remote.use_static_pod(&binary)?;
+            }
+            Ok(remote)
+        });
         let sites = layout
             .members
             .iter()
@@ -222,6 +229,7 @@ impl Cluster {
             .filter(|site| site.is_rejecting() && site.intent != Intent::Leave);
         World {
             directory: self.layout.quoted_path.clone(),
+            has_static_pods: self.layout.has_static_pods(),
             lacks_bootstrap_record: self.layout.lacks_bootstrap_record(),
             binary_version: self.binary.version.clone(),
             running_versions: self

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use super::decide::{decide, restart_pauses_cluster};
 use super::world::{
-    Condition, Data, Entry, Fallback, Goal, HostState, Identity, Intent, LogPosition, Machine, Next, Reach,
-    Recovery, Role, RunState, Step, Suffrage, View, World,
+    ApiServer, Condition, Data, Entry, Fallback, Goal, HostState, Identity, Intent, LogPosition, Machine,
+    Next, Reach, Recovery, Role, RunState, Step, Suffrage, View, World,
 };
 
 /// Most steps that are predicted. A run takes fewer than ten for each of at most 64 members.
@@ -293,6 +293,7 @@ impl Simulation {
                 host.condition = Condition::NotServing("it needs a quorum".to_owned());
             }
             host.is_settled = true;
+            host.api_server = ApiServer::Unquestioned;
         }
     }
 }

@@ -13,9 +13,9 @@ use super::world::{HostState, Intent, Step, THE_BINARY, World};
 use crate::setup::certificate::Certificate;
 use crate::setup::clients::{self, Issued};
 use crate::setup::directory::Directory;
-use crate::setup::revocation;
 use crate::setup::rotation::Rotation;
 use crate::setup::trust_log::Change;
+use crate::setup::{revocation, static_pod};
 use kelson_commands::diagnosis::status::client_certificates::{InUse, in_use};
 use kelson_member::frontend::status_page::report::Report;
 
@@ -39,6 +39,8 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     lines.extend(lost_revocation(&sites, &world.directory));
     lines.extend(after_forced_start(&sites, forecast));
     lines.extend(unfinished_key_rotation(&sites, &world.directory));
+    lines.extend(replaced_flags(&sites));
+    lines.extend(remote_api_servers(&sites, forecast));
     let gets_binary = |(step, world): &(Step, World)| {
         let has_binary = |host: &HostState| host.outdated.iter().any(|item| item == THE_BINARY);
         matches!(*step, Step::Deliver(machine) if world.machines[machine].host().is_some_and(has_binary))
@@ -47,6 +49,36 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
         lines.extend(cluster.binary.build_notice());
     }
     lines
+}
+
+/// Returns a line if the settings of a static pod replace values of its manifest.
+fn replaced_flags(sites: &[&Site]) -> Option<String> {
+    let pods = sites.iter().filter(|site| site.facts.unit.is_static_pod());
+    let names: BTreeSet<_> = pods
+        .flat_map(|site| static_pod::overrides(&site.member.variables, &site.facts.unit))
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "For these settings, kelson.env takes precedence over kubeadm's manifest: {}.",
+            Vec::from_iter(names).join(", ")
+        )
+    })
+}
+
+/// Returns a line if a recovery of static pods cannot restart the kube-apiservers, because they are elsewhere.
+fn remote_api_servers(sites: &[&Site], forecast: &Forecast) -> Option<String> {
+    let is_external = |site: &&Site| {
+        site.facts
+            .pod
+            .as_ref()
+            .is_some_and(|pod| pod.api_server.is_none())
+    };
+    let replaces_data = |(step, _): &(Step, World)| matches!(step, Step::Restore(_) | Step::Force(_));
+    (sites.iter().all(is_external) && forecast.steps.iter().any(replaces_data)).then(|| {
+        "These nodes run no kube-apiserver. Stop the control plane before this command, and start it afterwards, so \
+         that it keeps no cache."
+            .to_owned()
+    })
 }
 
 /// Returns the lines about `directory` itself. `quoted_path` is its path, quoted for a shell.

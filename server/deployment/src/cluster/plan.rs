@@ -28,7 +28,7 @@ pub(super) fn text(world: &World, forecast: &Forecast) -> Vec<String> {
                 "{:name_width$}  {:address_width$}  {}",
                 machine.name,
                 machine.address,
-                state(machine)
+                state(machine, world)
             )
         })
         .collect();
@@ -180,7 +180,7 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
     ))
 }
 
-fn state(machine: &Machine) -> String {
+fn state(machine: &Machine, world: &World) -> String {
     let host = match &machine.reach {
         Reach::Reachable(host) => host,
         Reach::Unreachable(cause) if machine.direct_report.is_some() => {
@@ -207,6 +207,9 @@ fn state(machine: &Machine) -> String {
     };
     match machine.intent {
         Intent::Leave => format!("{state}  (to be removed)"),
+        _ if !host.is_enabled && world.has_static_pods => {
+            format!("{state}  (its manifest is parked in /etc/kelson)")
+        }
         _ if !host.is_enabled && host.data != Data::None => {
             format!("{state}  (its service is disabled, and does not start at boot)")
         }
@@ -233,6 +236,9 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
             host(machine)?.outdated.join(", ")
         ),
         Step::Start(machine) => match host(machine)? {
+            host if !host.is_running() && world.has_static_pods => {
+                format!("Start {}, and the control plane on its node.", name(machine))
+            }
             host if !host.is_running() => format!("Start {}.", name(machine)),
             host if host.restart_reasons.is_empty() => format!("Restart {}.", name(machine)),
             host => format!("Restart {}: {}.", name(machine), host.restart_reasons.join(", ")),
@@ -253,6 +259,9 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
                 .to_owned()
         }
         Step::DropFallback(_) => return None,
+        Step::RollBack(machine) if world.has_static_pods => {
+            format!("Roll back the settings of {}.", name(machine))
+        }
         Step::RollBack(machine) => format!("Roll back the settings and the binary of {}.", name(machine)),
         Step::AddMember(machine) => format!("Add {} to the cluster.", name(machine)),
         Step::RemoveMember(ref entry) => {
@@ -266,6 +275,13 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
             "Update the peer URL of {} to {}.",
             name(machine),
             world.machines[machine].peer_urls.join(",")
+        ),
+        Step::Halt(machine) if world.has_static_pods => {
+            format!("Stop {}, and the control plane on its node.", name(machine))
+        }
+        Step::SetAside(machine) if world.has_static_pods => format!(
+            "Stop {} and the control plane on its node, and move any data to member.old.N.",
+            name(machine)
         ),
         Step::Halt(machine) => format!("Stop and disable the service of {}.", name(machine)),
         Step::SetAside(machine) => format!(

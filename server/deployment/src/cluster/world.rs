@@ -17,6 +17,8 @@ pub(super) const ANOTHER_BINARY: &str = "another binary";
 pub(super) struct World {
     /// The path of the cluster directory, quoted for a shell, for the remedies in messages.
     pub directory: String,
+    /// Whether kubeadm runs the members.
+    pub has_static_pods: bool,
     /// Whether a member in the cluster directory still has `ETCD_INITIAL_CLUSTER_STATE=new`. The cluster may
     /// have run nevertheless, if this copy of the directory is outdated.
     pub lacks_bootstrap_record: bool,
@@ -150,6 +152,7 @@ pub(super) struct HostState {
     pub restart_reasons: Vec<String>,
     pub fallback: Fallback,
     pub backups: Backups,
+    pub api_server: ApiServer,
     /// The free space of the data directory's file system.
     pub free_bytes: Option<u64>,
 }
@@ -206,6 +209,23 @@ pub(super) enum Backups {
     Unproven,
     /// With the words that follow the member's name.
     Broken(String),
+}
+
+/// The kube-apiserver on the node of a static pod. kubeadm gives it only that member, so the member's restart
+/// is over only once kube-apiserver is ready too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum ApiServer {
+    /// It is ready, or was down before the run, or the machine has none.
+    #[default]
+    Unquestioned,
+    Starting,
+    /// It has not become ready in time.
+    Down,
+}
+
+/// Whether the image of the release `version` reads a `kelson.env`.
+pub(super) fn reads_pod_settings(version: &str) -> bool {
+    version_numbers(version) >= vec![0, 11]
 }
 
 /// Returns the leading numbers of a release such as `0.11.0`, which order the releases.
@@ -402,7 +422,7 @@ pub(super) enum Step {
     RemoveMember(Entry),
     /// Have the cluster list the machine's member at the machine's peer URLs.
     UpdateMember(usize),
-    /// Stop the service, and keep it from starting at boot.
+    /// Stop the service, and keep it from starting at boot. On kubeadm's node, also stop the control plane until the member's next start.
     Halt(usize),
     /// Stop and disable the service, and rename the data.
     SetAside(usize),
@@ -432,6 +452,14 @@ impl World {
     /// Returns the states of the reachable machines.
     pub(super) fn hosts(&self) -> impl Iterator<Item = &HostState> {
         self.machines.iter().filter_map(Machine::host)
+    }
+
+    /// Returns the command that shows a member's log on its host, in quotes.
+    pub(super) fn log_command(&self) -> &'static str {
+        match self.has_static_pods {
+            true => "'tail /var/log/pods/kube-system_etcd-*/etcd/*.log'",
+            false => "'journalctl -u kelson'",
+        }
     }
 
     /// Returns why the run must not continue, if it would undo a change.

@@ -1,4 +1,4 @@
-//! The agent: carries out one request of `kelson cluster adopt` or `leave` on this machine.
+//! The agent: carries out one request of `kelson cluster` on this machine.
 
 use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::process::ExitCode;
@@ -13,6 +13,7 @@ use serde_json::{Value, to_value};
 use super::host::Host;
 use super::protocol::{Call, DATA, REPLY, Request};
 use super::{conversion, pod, system};
+use kelson_commands::common::output::say;
 use kelson_commands::migration::{check_adoption, leave};
 
 /// Longest call, in bytes. It has a bundle of CAs as a list of numbers.
@@ -20,8 +21,25 @@ const CALL_BYTES_MAX: u64 = 16 << 20;
 /// Bytes of a file in one line of the output.
 const LINE_BYTES: usize = 192 << 10;
 
-/// Reads a call from standard input, and prints the reply.
-pub fn main() -> ExitCode {
+/// Carries out the operation on a static pod that `words` name, or else the call on standard input.
+pub fn main(words: &[String]) -> ExitCode {
+    let Some((_, words)) = words.split_first() else {
+        return answer_call();
+    };
+    let print_line = |text: String| match text.is_empty() {
+        true => Ok(()),
+        false => Ok(writeln!(io::stdout(), "{text}")?),
+    };
+    match pod::control::run(words).and_then(print_line) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(cause) => {
+            say(&format!("{cause:#}\n"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn answer_call() -> ExitCode {
     let mut line = String::new();
     let read = io::stdin().lock().take(CALL_BYTES_MAX).read_line(&mut line);
     let call = read
@@ -83,7 +101,7 @@ fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
         Request::StartEtcd => to_value(host()?.start_etcd()?),
         Request::TryWrite => to_value(host()?.member()?.try_write()),
         Request::ClearSpaceAlarms => to_value(host()?.member()?.clear_space_alarms()?),
-        Request::RestoreApiServer => to_value(pod::restore_api_server()?),
+        Request::RestoreApiServer => to_value(pod::restore_components()?),
         Request::CheckLeaveArguments(words) => to_value(leave::check_arguments(&words)?),
         Request::Inspect { flags, variables } => {
             to_value(check_adoption::findings_without_hashes(&flags, &variables))

@@ -182,6 +182,34 @@ impl ApiServer {
     }
 }
 
+/// What `kelson move-agent pod describe` finds on a node. It has no `Debug`, because it holds secrets.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(crate) struct PodFacts {
+    /// Whether the member has a manifest, installed or parked. Without one, the other fields are empty.
+    pub has_manifest: bool,
+    pub is_parked: bool,
+    /// Whether the manifest runs etcd.
+    pub is_etcds: bool,
+    /// The manifest's flags and variables.
+    pub flags: Vec<String>,
+    pub variables: Variables,
+    /// The variables that `kelson.env` had when the running member started.
+    pub applied_variables: Option<Variables>,
+    /// Why the pod cannot be stopped and started safely, with the remedy.
+    pub obstacle: Option<String>,
+    /// The state of the node's kube-apiserver, if it has one.
+    pub api_server: Option<Readiness>,
+}
+
+/// Whether a kube-apiserver passes its readiness check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) enum Readiness {
+    Ready,
+    /// It is not ready, and its store has started less than [`KUBELET_TIMEOUT`] ago.
+    Starting,
+    Down,
+}
+
 /// The data in a member's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct Data {
@@ -316,6 +344,8 @@ pub(crate) struct Survey {
     pub changes_user: bool,
     /// The drop-in that gives a machine which joins later etcd's user; empty if the user changes.
     pub user_drop_in: String,
+    /// Why a static pod cannot get a `kelson.env`.
+    pub settings_obstacle: Option<String>,
     /// Why the stopped member cannot be converted for etcd.
     pub refusal: Option<String>,
     /// The free space on the file system of the data, unless that reports no size.

@@ -1,4 +1,4 @@
-//! [`Archive`]: what `kelson init --archive-url` copies from the workstation's environment into a cluster's
+//! [`Archive`]: what `--archive-url` copies from the workstation's environment into a cluster's
 //! directory.
 //!
 //! Only lasting credentials are copied. Temporary credentials would expire on the members, and a person's
@@ -8,16 +8,23 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, anyhow, bail};
 
-use super::backup_key::RECIPIENT;
+use super::backup_key::{self, RECIPIENT};
 use super::cluster_env;
-use super::directory::Directory;
+use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, Variables, quoted};
 use super::settings::{CONFIG_DIRECTORY, Files};
+use super::trust_log::{self, Change};
 use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::flag::Flag;
 use kelson_member::archive::azure::check_sas_token;
 use kelson_member::archive::google::credential_file::{CredentialFile, Kind, PATH_VARIABLE};
 use kelson_member::archive::variables::Role;
 use kelson_member::config::archive::{Location, Provider};
+
+#[rustfmt::skip]
+pub(crate) const FLAG: Flag = Flag::value("archive-url", "", "Continuous backup to s3://BUCKET/PATH, az://CONTAINER/PATH, \
+     gs://BUCKET/PATH or file:///PATH. A bucket's address and persistent credentials are copied from the AWS_*, AZURE_* \
+     or GOOGLE_* variables of the environment.");
 
 /// The copy of the key of a Google service account, both in the cluster's directory and in each member's.
 const GOOGLE_KEY: &str = "google.json";
@@ -67,7 +74,7 @@ fn ca_variable(provider: Provider) -> String {
 
 /// `--archive-url`, and the variables for its bucket. The values are quoted. It has no `Debug`, because it
 /// holds credentials.
-pub(super) struct Archive {
+pub(crate) struct Archive {
     url: String,
     /// `None` for a directory.
     provider: Option<Provider>,
@@ -77,7 +84,7 @@ pub(super) struct Archive {
 
 impl Archive {
     /// Reads `--archive-url` and the environment. Returns `None` if the flag is not given.
-    pub(super) fn of(arguments: &Arguments) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn of(arguments: &Arguments) -> anyhow::Result<Option<Self>> {
         // An empty value is an error, because it comes from a variable that is not set.
         let Some(url) = arguments.given("archive-url") else {
             return Ok(None);
@@ -137,7 +144,7 @@ impl Archive {
     }
 
     /// Returns the lines that tell the user what the members get, or still need.
-    pub(super) fn note(&self) -> String {
+    pub(crate) fn note(&self) -> String {
         if self.provider.is_none() {
             return "All members must share the archive's directory, and their service needs it in ReadWritePaths=.\n".to_owned();
         }
@@ -175,7 +182,7 @@ impl Archive {
 
     /// Returns the variables that an earlier run has set and this run removes. `text` is the contents of
     /// `cluster.env`.
-    pub(super) fn outdated_names<'t>(&self, text: &'t str) -> Vec<&'t str> {
+    fn outdated_names<'t>(&self, text: &'t str) -> Vec<&'t str> {
         // A run without credentials removes only the variables that it sets again, because the members would
         // lose their access.
         let is_replaced = |name: &&str| match role_of(self.provider, name) {
@@ -247,6 +254,43 @@ impl Archive {
             }
         }
         Ok(changed_names)
+    }
+
+    /// Plans the archive's URL and variables, in place of those from an earlier run. Members keep the key that
+    /// they encrypt for.
+    pub(crate) fn plan(&self, directory: &mut Directory) -> anyhow::Result<()> {
+        let mut files = Vec::new();
+        for member in directory.members()? {
+            let path = format!("{member}/{MEMBER_SETTINGS}");
+            files.push((directory.read_text(&path)?, path));
+        }
+        let recipient = quoted(RECIPIENT, &backup_key::recipient(directory)?)?;
+        let variables = cluster_env::read_text(directory)?;
+        let outdated_names = self.outdated_names(&variables);
+        directory.replace(
+            cluster_env::FILE,
+            self.with_exports(&cluster_env::without(&variables, &outdated_names)),
+        );
+        for file in self.copy_files(directory)? {
+            trust_log::record(directory, Change::Replaced { file })?;
+        }
+        let settings = self.settings(recipient);
+        let mut changed_variables = BTreeSet::new();
+        for (text, path) in files {
+            let mut settings = settings.clone();
+            let keeps_own_recipient = env_file::value(&text, RECIPIENT).is_some();
+            if keeps_own_recipient {
+                settings.retain(|(name, _)| *name != RECIPIENT);
+            }
+            let new_text = env_file::with(&env_file::without(&text, &outdated_names), &settings);
+            let [former, new] = [&text, &new_text].map(|text| env_file::parse_leniently(text));
+            changed_variables.extend(env_file::changed_names(&former, &new).cloned());
+            directory.replace(&path, new_text);
+        }
+        for variable in &changed_variables {
+            trust_log::record(directory, Change::Set { variable })?;
+        }
+        Ok(())
     }
 
     /// Returns the archive of a member with the flattened settings `variables` and with `files`, if it has

@@ -132,7 +132,9 @@ pub(super) fn self_contained(directory: &Directory, name: &str) -> anyhow::Resul
 /// Plans to move the settings that the member `name` had in its unit into its `kelson.env`, because its
 /// machine was installed again and lacks them. Returns whether there are any.
 pub(crate) fn inline_unit_settings(directory: &mut Directory, name: &str) -> anyhow::Result<bool> {
-    let has_unit_settings = !Unit::read(directory, name)?.variables.is_empty();
+    let unit = Unit::read(directory, name)?;
+    // kubeadm writes the manifest of a static pod again.
+    let has_unit_settings = !unit.variables.is_empty() && !unit.is_static_pod();
     if has_unit_settings {
         directory.replace(&path_of(name), self_contained(directory, name)?);
         directory.put(&format!("{name}/{UNIT_SETTINGS}"), "");

@@ -1,21 +1,19 @@
 //! `kelson init`: writes the keys, certificates, settings and scripts of a new cluster, or adds an archive to
 //! those of an existing one.
 
-use std::collections::BTreeSet;
 use std::io::Write;
 
-use super::archive::Archive;
+use super::archive::{self, Archive};
 use super::authority::{Authority, CLIENT_CA, PEER_CA};
-use super::backup_key::{self, ARCHIVE_KEY, RECIPIENT};
+use super::backup_key::{self, ARCHIVE_KEY};
 use super::clients::Issued;
 use super::directory::{Directory, MEMBER_SETTINGS};
-use super::env_file::{self, quoted};
+use super::env_file;
 use super::names::{MemberAddress, check_login};
 use super::peer_list;
 use super::revocation::{self, Revoked};
 use super::server_names::{self, ServerNames};
 use super::syntax_error;
-use super::trust_log::{self, Change};
 use super::{cluster_env, directory_operand, environment, scripts, secrets};
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::command::{Command, Takes};
@@ -41,9 +39,7 @@ pub const COMMAND: Command = Command {
             With --archive-url and no members, add the archive to the cluster in DIR, or correct its URL and variables.",
     takes: Takes::Between(1, usize::MAX, "a directory, and NAME=ADDRESS for each member"),
     flags: &[&[
-        Flag::value("archive-url", "", "Continuous backup to s3://BUCKET/PATH, az://CONTAINER/PATH, gs://BUCKET/PATH or file:///PATH. \
-                                        A bucket's address and persistent credentials are copied from the AWS_*, AZURE_* or GOOGLE_* \
-                                        variables of the environment."),
+        archive::FLAG,
         Flag::value("ssh-user", "", "The user that `kelson cluster` uses to log in to the hosts; by default root. Any other user \
                                      must be able to run sudo without a password."),
         server_names::FLAG,
@@ -76,7 +72,10 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             "it requires NAME=ADDRESS for each member, such as m1=10.0.0.1",
         )),
         ([], Some(archive)) => {
-            set_archive(Directory::open(root)?, archive)?;
+            let mut directory = Directory::open(root)?;
+            archive.plan(&mut directory)?;
+            scripts::warn_of_unchecked(&directory);
+            directory.commit()?;
             Ok(write!(
                 output,
                 "Wrote the archive's settings. Without {ARCHIVE_KEY} no backup can be restored, so keep a copy \
@@ -161,43 +160,5 @@ fn create(
     if let Some(archive) = &archive {
         archive.copy_files(&mut directory)?;
     }
-    directory.commit()
-}
-
-/// Sets the archive's URL and variables, in place of those from an earlier run. Members keep the key that
-/// they encrypt for.
-fn set_archive(mut directory: Directory, archive: Archive) -> anyhow::Result<()> {
-    let mut files = Vec::new();
-    for member in directory.members()? {
-        let path = format!("{member}/{MEMBER_SETTINGS}");
-        files.push((directory.read_text(&path)?, path));
-    }
-    let recipient = quoted(RECIPIENT, &backup_key::recipient(&mut directory)?)?;
-    let variables = cluster_env::read_text(&directory)?;
-    let outdated_names = archive.outdated_names(&variables);
-    directory.replace(
-        cluster_env::FILE,
-        archive.with_exports(&cluster_env::without(&variables, &outdated_names)),
-    );
-    for file in archive.copy_files(&mut directory)? {
-        trust_log::record(&mut directory, Change::Replaced { file })?;
-    }
-    let settings = archive.settings(recipient);
-    let mut changed_variables = BTreeSet::new();
-    for (text, path) in files {
-        let mut settings = settings.clone();
-        let keeps_own_recipient = env_file::value(&text, RECIPIENT).is_some();
-        if keeps_own_recipient {
-            settings.retain(|(name, _)| *name != RECIPIENT);
-        }
-        let new_text = env_file::with(&env_file::without(&text, &outdated_names), &settings);
-        let [former, new] = [&text, &new_text].map(|text| env_file::parse_leniently(text));
-        changed_variables.extend(env_file::changed_names(&former, &new).cloned());
-        directory.replace(&path, new_text);
-    }
-    for variable in &changed_variables {
-        trust_log::record(&mut directory, Change::Set { variable })?;
-    }
-    scripts::warn_of_unchecked(&directory);
     directory.commit()
 }

@@ -32,12 +32,15 @@ pub(crate) const ETCD_UNIT_FILE: &str = "etcd-unit";
 /// a user of its own.
 pub(crate) const ETCD_USER_FILE: &str = "etcd-user.conf";
 
+/// The variable among the [`UNIT_SETTINGS`] of a member that kubeadm runs.
+pub(crate) const STATIC_POD: &str = "KELSON_STATIC_POD";
+
 pub(crate) const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";
 
 /// The contents of a member's files, by their paths below [`CONFIG_DIRECTORY`].
 pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
-/// What a machine's unit adds to `kelson.env`. It has no `Debug`, because it can hold secrets.
+/// What a machine's unit, or the manifest of its static pod, adds to `kelson.env`. It has no `Debug`, because it can hold secrets.
 #[derive(Clone, Default)]
 pub(crate) struct Unit {
     /// The words after the program in `ExecStart=`, in which no variable is expanded yet.
@@ -49,6 +52,36 @@ pub(crate) struct Unit {
 }
 
 impl Unit {
+    /// Returns the unit that stands for a manifest with these `flags` and `variables`.
+    pub(crate) fn of_static_pod(flags: Vec<String>, mut variables: Variables) -> Self {
+        variables.insert(STATIC_POD.to_owned(), "true".to_owned());
+        Self {
+            arguments: flags,
+            variables,
+            config_file: None,
+        }
+    }
+
+    pub(crate) fn is_static_pod(&self) -> bool {
+        self.variables.contains_key(STATIC_POD)
+    }
+
+    /// Returns the value that a flag or a variable gives the setting `variable`.
+    pub(crate) fn setting(&self, variable: &str) -> Option<String> {
+        let flag = flag_of(variable).and_then(|flag| split_off_flag(&self.arguments, &flag).0);
+        flag.or_else(|| self.variables.get(variable).cloned())
+    }
+
+    /// Returns the flags of a static pod without those that `variables` replace.
+    pub(crate) fn flags_beside(&self, variables: &Variables) -> Vec<String> {
+        let names = variables.iter().filter(|(_, value)| !value.is_empty());
+        names
+            .filter_map(|(name, _)| flag_of(name))
+            .fold(self.arguments.clone(), |flags, name| {
+                split_off_flag(&flags, &name).1
+            })
+    }
+
     /// Returns what the directory of `member` records of its machine's unit.
     pub(crate) fn read(directory: &Directory, member: &str) -> anyhow::Result<Self> {
         let contents = directory.read_if_present(&format!("{member}/{UNIT_SETTINGS}"))?;
@@ -131,8 +164,11 @@ impl Sources<'_> {
     }
 
     /// Expands the unit's arguments as systemd does: `$NAME` to any number of words, and `${NAME}` within
-    /// one.
+    /// one. The flags of a static pod yield to the variables instead.
     pub(crate) fn arguments(&self) -> Vec<String> {
+        if self.unit.is_static_pod() {
+            return self.unit.flags_beside(self.variables);
+        }
         let environment = self.environment();
         let expand = |word: &String| match word.strip_prefix('$').filter(|name| env_file::is_name(name)) {
             Some(name) => environment
@@ -193,6 +229,11 @@ fn describe(ending: Ending) -> anyhow::Error {
         ),
         ending => anyhow!("no member would start with it: {ending:?}"),
     }
+}
+
+/// Returns the name of the flag for which `variable` stands.
+fn flag_of(variable: &str) -> Option<String> {
+    Some(variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"))
 }
 
 /// Returns the last value of the flag `name` in `words`, and the other words.

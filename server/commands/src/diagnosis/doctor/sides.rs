@@ -192,7 +192,20 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
             rules
         })
     };
+    // Only a member that can lead writes the archive.
+    let archive = |report: &Report| {
+        let own = report.members.iter().find(|member| member.id == report.member_id)?;
+        let state = if report.archive.is_some() { "on" } else { "off" };
+        (own.is_voter() && !own.is_witness).then(|| state.to_owned())
+    };
     let findings = [
+        difference(
+            &side.reports,
+            ("archive_settings", "continuous backup"),
+            archive,
+            "Give all the same --archive-url, because the archive stops while a member without it leads. After `kubeadm \
+             join`, run `kelson cluster pull` and `kelson cluster apply`.",
+        ),
         difference(
             &side.reports,
             ("quotas", "--compact-near-quota"),

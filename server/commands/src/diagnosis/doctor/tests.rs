@@ -565,6 +565,19 @@ fn with_replica(round_trip_us: u64) -> Vec<Report> {
 }
 
 #[test]
+fn a_voter_without_the_archive_of_the_others_gets_advice_unless_it_is_a_witness() {
+    let mut reports = cluster("abc");
+    for report in &mut reports[..2] {
+        report.archive = Some(Default::default());
+    }
+    assert_eq!(labels(reports.clone()), "archive_settings");
+    for report in &mut reports {
+        report.members[2].is_witness = true;
+    }
+    assert_eq!(labels(reports), "");
+}
+
+#[test]
 fn a_healthy_replica_far_away_is_no_finding() {
     assert_eq!(labels(with_replica(80_000)), "");
     assert_eq!(labels(with_replica(350_000)), "slow_link slow_link slow_link");

@@ -67,6 +67,7 @@ pub(super) const REPLACE: Command = Command {
 
 fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut directory = shared::open(arguments)?;
+    shared::leave_to_kubeadm(&directory, shared::JOIN_WITH_KUBEADM)?;
     let (name, member) = named_member(arguments)?;
     match (peer_urls(&directory, name)?, member) {
         (Some(urls), Some(member)) if !member.is_at(&urls) => {
@@ -153,6 +154,15 @@ fn remove(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> 
         (Intent::Keep, Scope::Members)
     })?;
     let world = cluster.world();
+    // A node that is lost, or that kubeadm has reset, leaves only its member and its files to remove.
+    if world
+        .machines
+        .iter()
+        .any(|machine| machine.intent == Intent::Leave && machine.host().is_some())
+    {
+        let advice = format!("First run 'kubeadm reset' on the node of {name}, and then this command again");
+        shared::leave_to_kubeadm(&directory, &advice)?;
+    }
     let views = world.hosts().filter_map(|host| host.view.as_ref());
     let is_in_cluster = views
         .flat_map(|view| &view.members)
@@ -188,6 +198,11 @@ fn replace(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError>
         )?,
         Some(member) => {
             if !member.is_at(&urls) {
+                let advice = format!(
+                    "Remove {name} with 'kelson cluster remove'. {}",
+                    shared::JOIN_WITH_KUBEADM
+                );
+                shared::leave_to_kubeadm(&directory, &advice)?;
                 members::relocate(&mut directory, std::slice::from_ref(&member))?;
             }
             connect_for_move(arguments, &mut directory, name, &original_locations)?

@@ -10,6 +10,7 @@ mod restart;
 mod restore;
 mod rotate_ca;
 mod rotate_key;
+mod settings;
 mod shared;
 
 use kelson_commands::common::command::{Command, Takes};

@@ -65,6 +65,10 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     // The advice to name a moved member can follow a command line that has left it out.
     excluded_members.retain(|name| !moved_members.iter().any(|member| member.name == *name));
     let mut directory = shared::open(arguments)?;
+    if !moved_members.is_empty() {
+        let advice = format!("Recover without NAME=ADDRESS. {}", shared::JOIN_WITH_KUBEADM);
+        shared::leave_to_kubeadm(&directory, &advice)?;
+    }
     let previous_record = Record::read(directory.root())?;
     let (locations, notes) = plan_moves(&mut directory, &moved_members)?;
     let task =

@@ -33,6 +33,12 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let reboots = arguments.is_set("reboot")?;
     let names = &arguments.operands[1..];
     let mut directory = shared::open(arguments)?;
+    if reboots {
+        shared::leave_to_kubeadm(
+            &directory,
+            "Run 'kubectl drain' for one node at a time, and reboot it yourself",
+        )?;
+    }
     let locations = Layout::locations(&directory)?;
     if let Some(name) = names
         .iter()

@@ -1,6 +1,10 @@
 //! The flags that the subcommands share, and the functions that build a [`Cluster`] from a cluster's
 //! directory.
 
+use std::path::PathBuf;
+
+use anyhow::bail;
+
 use crate::cluster::act::Cluster;
 use crate::cluster::deployments::{self, Claims};
 use crate::cluster::desired::binary::{Binary, Recipients};
@@ -15,11 +19,15 @@ use crate::setup::backup_key::{self, ARCHIVE_KEY, RECIPIENT};
 use crate::setup::cluster_env::ClusterEnv;
 use crate::setup::directory::Directory;
 use crate::setup::trust_log::{self, Change};
-use crate::setup::{directory_operand, environment, members, renewal, scripts};
+use crate::setup::{directory_operand, environment, members, renewal, scripts, settings};
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::connection::{self, warn_of_wrong_dates};
 use kelson_commands::common::flag::{ETCDCTL, Flag};
 use kelson_commands::common::output::CommandError;
+
+/// What takes the place of a new address for a static pod.
+pub(super) const JOIN_WITH_KUBEADM: &str = "Run 'kubeadm join --control-plane' on the new node, and then 'kelson cluster \
+     pull' and 'apply'";
 
 /// The flags that decide whether a command changes anything.
 #[rustfmt::skip]
@@ -64,6 +72,36 @@ pub(super) fn consent(arguments: &Arguments) -> Result<Consent, CommandError> {
 /// Opens the directory that is the first operand.
 pub(super) fn open(arguments: &Arguments) -> anyhow::Result<Directory> {
     Directory::open(directory_operand(arguments))
+}
+
+/// Fails if kubeadm runs the members of `directory`. `advice` says how to do with kubeadm what the command does.
+pub(super) fn leave_to_kubeadm(directory: &Directory, advice: &str) -> anyhow::Result<()> {
+    for member in directory.members()? {
+        if settings::Unit::read(directory, &member)?.is_static_pod() {
+            bail!("kubeadm manages these nodes. {advice}; see docs/kubernetes.md. Nothing was changed");
+        }
+    }
+    Ok(())
+}
+
+/// Observes the members of `directory` for a command that changes none of them. `binary` is `--binary`.
+pub(super) fn observe(
+    directory: &Directory,
+    login: Option<(String, String)>,
+    binary: Option<PathBuf>,
+) -> anyhow::Result<Cluster> {
+    let layout = Layout::read(directory, Layout::locations(directory)?)?;
+    let credentials = Credentials::read(directory, &layout, login)?;
+    let tasks = vec![(Intent::Skip, Scope::Nothing); layout.members.len()];
+    Cluster::connect(
+        directory.root().to_owned(),
+        layout,
+        tasks,
+        credentials,
+        Binary::new(binary, Recipients::WithoutBinary)?,
+        Default::default(),
+        Claims::default(),
+    )
 }
 
 /// Returns the name and the password with which the commands log in, if the directory's cluster needs them.

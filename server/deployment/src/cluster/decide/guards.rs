@@ -123,8 +123,8 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
         ));
     }
     Some(format!(
-        "the hosts have members of two clusters ({}). Decide which cluster to keep, and use systemctl to \
-         start its members and stop all others. Then run {} for each stopped member. If a restore from \
+        "the hosts have members of two clusters ({}). Decide which cluster to keep, and start its members and \
+         stop all others by hand. Then run {} for each stopped member. If a restore from \
          another copy of the cluster directory was interrupted, run {} instead",
         owners.collect::<Vec<_>>().join(", "),
         situation.command("replace", "NAME"),

@@ -8,7 +8,7 @@
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, quorum};
 use crate::cluster::world::{
-    Backups, Condition, Data, Entry, HostState, Intent, Machine, Next, Reach, Restarts, Suffrage,
+    ApiServer, Backups, Condition, Data, Entry, HostState, Intent, Machine, Next, Reach, Restarts, Suffrage,
 };
 
 /// What to do about a member that is running, but that the workstation cannot query.
@@ -59,10 +59,27 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
                 Backups::Unquestioned | Backups::Unproven => None,
             }),
     );
+    leftovers.extend(
+        situation
+            .managed()
+            .filter_map(|reachable| lost_api_server(situation, reachable)),
+    );
     if situation.serving_view.is_none() {
         leftovers.push(no_quorum(situation));
     }
     Next::Done(leftovers)
+}
+
+/// Returns the finding that the kube-apiserver beside a member which the run has started does not work.
+pub(super) fn lost_api_server(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<String> {
+    let is_lost = reachable.host.api_server == ApiServer::Down && reachable.host.is_serving();
+    (is_lost && situation.run_state.started.contains(&reachable.index)).then(|| {
+        format!(
+            "{} is healthy, but the kube-apiserver on its node has not become ready. Find the cause in \
+             /var/log/pods there, correct it, and run the command again",
+            reachable.machine.name
+        )
+    })
 }
 
 /// Returns a line for each machine that the run was to change, and could not reach.
@@ -96,7 +113,7 @@ pub(super) fn unreachable(situation: &Situation<'_>) -> Vec<String> {
 /// Returns how a machine still differs from the cluster directory, and the remedy.
 fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<String> {
     let name = &reachable.machine.name;
-    let host = reachable.host;
+    let (host, log) = (reachable.host, situation.world.log_command());
     let replace_command = match situation.serving_view {
         Some(_) => situation.command("replace", name),
         None => format!(
@@ -123,7 +140,7 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
             format!("{name} has data that is incomplete or outdated. Run {replace_command}")
         }
         _ if is_restartable(situation, reachable) => format!(
-            "{name} {}. 'journalctl -u kelson' on its host may show the cause. If the member hangs, restart \
+            "{name} {}. {log} on its host may show the cause. If the member hangs, restart \
              it with {}",
             state(host),
             restart_command(situation, &[name])
@@ -138,13 +155,10 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
         }
         // The member may lack only a quorum. Advice to replace it could cost the last good copy of the data.
         _ if situation.serving_view.is_none() && matches!(host.condition, Condition::NotServing(_)) => {
-            format!(
-                "{name} {}. 'journalctl -u kelson' on its host has details",
-                state(host)
-            )
+            format!("{name} {}. {log} on its host has details", state(host))
         }
         _ if !host.is_serving() => format!(
-            "{name} {}. 'journalctl -u kelson' on its host has details. If the member cannot be repaired, \
+            "{name} {}. {log} on its host has details. If the member cannot be repaired, \
              run {replace_command}",
             state(host)
         ),
@@ -155,9 +169,14 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
         ),
         _ if host.restart_reasons.is_empty() || situation.goal.restarts == Restarts::Stopped => return None,
         _ if situation.run_state.started.contains(&reachable.index) => format!(
-            "{name} differs from the cluster directory after its restart ({}). 'systemctl cat kelson' on its \
-             host shows what overrides the settings",
-            host.restart_reasons.join(", ")
+            "{name} differs from the cluster directory after its restart ({}). {} on its host shows what \
+             overrides the settings",
+            host.restart_reasons.join(", "),
+            if situation.world.has_static_pods {
+                log
+            } else {
+                "'systemctl cat kelson'"
+            }
         ),
         _ => format!(
             "{name} still needs a restart. Run {} when the other members are healthy",
@@ -300,8 +319,11 @@ pub(super) fn halted_rollout(
         .map(|reachable| reachable.machine.name.as_str())
         .collect();
     let advice = match rejects_workstation(situation, machine) {
-        true => REJECTION_REMEDY,
-        false => "Find the cause with 'journalctl -u kelson' on its host, correct it",
+        true => REJECTION_REMEDY.to_owned(),
+        false => format!(
+            "Find the cause with {} on its host, correct it",
+            situation.world.log_command()
+        ),
     };
     format!(
         "{} was healthy when this command began, but now {finding}. The other members could fail in the same \
@@ -361,6 +383,9 @@ pub(super) fn remedy(situation: &Situation<'_>) -> String {
 pub(super) fn wait_for(reachable: Reachable<'_>) -> Next {
     Next::Wait(match &reachable.host.condition {
         Condition::NotServing(cause) => format!("{} to become healthy ({cause})", reachable.machine.name),
+        Condition::Serving if reachable.host.api_server == ApiServer::Starting => {
+            format!("the kube-apiserver of {} to become ready", reachable.machine.name)
+        }
         Condition::Serving => format!("{} to make a backup", reachable.machine.name),
         _ => format!("{} to become healthy", reachable.machine.name),
     })

@@ -4,11 +4,18 @@
 use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old, skips_a_release};
 
 use super::situation::Situation;
-use crate::cluster::world::THE_BINARY;
+use crate::cluster::world::{THE_BINARY, reads_pod_settings, version_numbers};
 
 /// Returns why the releases rule the run out, if they do.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     let world = situation.world;
+    if let Some(refusal) = world
+        .has_static_pods
+        .then(|| unsuitable_image(situation))
+        .flatten()
+    {
+        return Some(refusal);
+    }
     // A recovery keeps the hosts' binaries, and could not tell whether its members are healthy.
     if situation.goal.recovery.is_some() {
         let (name, version) = world
@@ -53,5 +60,25 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             "{name} runs Kelson {version}, which cannot share a cluster with {other}. {remedy}. To skip releases in an \
              upgrade, stop all members, and run this command again. See docs/upgrades.md"
         ))
+    })
+}
+
+/// Refuses an image that would ignore its settings, or that may not open the data which this release restores.
+fn unsuitable_image(situation: &Situation<'_>) -> Option<String> {
+    let series = |version: &str| version_numbers(version).into_iter().take(2).collect::<Vec<_>>();
+    situation.world.running_versions.iter().find_map(|(name, version)| {
+        if !reads_pod_settings(version) {
+            Some(format!(
+                "{name} runs Kelson {version}, whose image cannot be managed with this command. First upgrade it with \
+                 kubeadm; see docs/kubernetes.md#upgrade-with-kubeadm"
+            ))
+        } else if situation.goal.recovery.is_some() && series(version) < series(KELSON_VERSION) {
+            Some(format!(
+                "{name} runs Kelson {version}, which may not open the files of {KELSON_VERSION}. Run the command with the \
+                 binary of {version} itself"
+            ))
+        } else {
+            None
+        }
     })
 }

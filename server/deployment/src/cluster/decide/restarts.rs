@@ -6,7 +6,7 @@
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, outcome, quorum};
-use crate::cluster::world::{Backups, Condition, Intent, Machine, Next, Restarts, Step};
+use crate::cluster::world::{ApiServer, Backups, Condition, Intent, Machine, Next, Restarts, Step};
 
 /// Whether a running member is still to be restarted in this run.
 pub(super) fn is_due(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
@@ -66,7 +66,9 @@ pub(super) fn wait_for_started(situation: &Situation<'_>) -> Option<Next> {
     let lacks_running_quorum = situation.serving_view.is_none()
         && running_voters.count() < quorum::majority(quorum::voter_count(situation));
     let is_awaited = |reachable: &Reachable<'_>| {
-        let has_ended = (reachable.host.is_serving() && reachable.host.backups != Backups::Unproven)
+        let is_proven =
+            reachable.host.backups != Backups::Unproven && reachable.host.api_server != ApiServer::Starting;
+        let has_ended = (reachable.host.is_serving() && is_proven)
             || reachable.host.failure.is_some()
             || (lacks_running_quorum && reachable.host.is_settled);
         situation.run_state.started.contains(&reachable.index) && !has_ended
@@ -95,6 +97,21 @@ pub(super) fn next_serving(situation: &Situation<'_>) -> Option<Next> {
         .find(|reachable| reachable.host.is_in_transition())
     {
         return Some(outcome::wait_for(unsettled_machine));
+    }
+    // The Kubernetes API would be down if the next member took its kube-apiserver along too. An interrupted
+    // run may have restarted the former one.
+    let mut serving_machines = situation
+        .reachable()
+        .filter(|reachable| reachable.host.is_serving());
+    if let Some(reachable) = serving_machines
+        .clone()
+        .find(|reachable| reachable.host.api_server == ApiServer::Starting)
+    {
+        return Some(outcome::wait_for(reachable));
+    }
+    if let Some(cause) = serving_machines.find_map(|reachable| outcome::lost_api_server(situation, reachable))
+    {
+        return Some(Next::Refuse(cause));
     }
     // A member failed during this run. A cluster of five voters could tolerate another restart, but whatever
     // broke the first member would probably break the second too.

@@ -82,6 +82,10 @@ impl Credentials {
             "Set ETCDCTL_CERT and ETCDCTL_KEY to a valid certificate and key of the root user, and run \
              'kelson cluster pull {path}'"
         );
+        if layout.has_static_pods() {
+            remedy =
+                format!("Run 'kelson cluster pull {path}', which copies kubeadm's certificate from a node");
+        }
         // This fails for a cluster whose CAs are not Kelson's own.
         let has_expired_ca = Rotation::has_expired_ca(directory);
         if has_expired_ca.is_ok() {

@@ -143,6 +143,11 @@ impl DesiredMember {
         }
     }
 
+    /// Whether kubeadm runs it as a static pod.
+    pub(crate) fn is_static_pod(&self) -> bool {
+        self.flattened.contains_key(settings::STATIC_POD)
+    }
+
     /// Returns the reason why a member on another host cannot dial this one, if its settings show one.
     pub(crate) fn loopback_peer_cause(&self) -> Option<String> {
         let is_local = |url: &String| Url::parse(url).is_ok_and(|url| is_loopback(&url));

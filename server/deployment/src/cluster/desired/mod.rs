@@ -115,6 +115,11 @@ impl Layout {
         self.present().any(|member| member.bootstraps)
     }
 
+    /// Whether kubeadm runs the members.
+    pub(super) fn has_static_pods(&self) -> bool {
+        self.present().any(DesiredMember::is_static_pod)
+    }
+
     /// Returns the members, without those that were removed.
     pub(super) fn present(&self) -> impl Iterator<Item = &DesiredMember> + Clone {
         let members = self.locations.iter().zip(&self.members);

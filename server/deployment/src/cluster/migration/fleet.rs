@@ -208,6 +208,17 @@ fn open(addresses: &[String], access: &Access) -> Vec<Site> {
         let agent = remote.and_then(|remote| Agent::install(remote, &access.binary, access.options.clone()));
         let mut site = Site::new(address.clone(), agent);
         site.observe();
+        if let (
+            Ok(agent),
+            Ok(State {
+                manager: Manager::StaticPod(_),
+                ..
+            }),
+        ) = (&mut site.agent, &site.state)
+        {
+            // This cannot fail, because the machine has its copy of the binary.
+            let _ = agent.remote.use_static_pod(&access.binary);
+        }
         site
     })
 }

@@ -13,8 +13,10 @@ use tokio::time::Instant;
 use super::decide::{Memory, Next, Outcome, Step, World, decide};
 use super::fleet::{Fleet, Site, api_server_advice};
 use super::{api_servers, checks, interruption};
+use crate::cluster::desired::DesiredMember;
 use crate::cluster::desired::record::{MigrationRecord, Record};
 use crate::cluster::remote::agent::RunningShadow;
+use crate::cluster::remote::machine::Delivery;
 use crate::cluster::remote::pause;
 use crate::cluster::run::tell;
 use crate::host_migration::protocol::{Log, Manager, Preparation, Request, Server, State};
@@ -33,6 +35,8 @@ pub(crate) struct Beginning {
     pub directory: Option<Directory>,
     pub snapshot: PathBuf,
     pub preparation: Preparation,
+    /// The members whose files are deployed before Kelson starts, by the indexes of their machines.
+    pub members: BTreeMap<usize, DesiredMember>,
     /// The settings that each machine gets, by its index.
     pub settings: BTreeMap<usize, Variables>,
 }
@@ -409,13 +413,15 @@ impl Migration {
     }
 
     fn prepare(&mut self, machines: &[usize]) -> Vec<anyhow::Result<Outcome>> {
-        let preparation = self
-            .beginning
-            .as_ref()
-            .expect("the backup has needed it")
-            .preparation
-            .clone();
+        let Beginning {
+            preparation, members, ..
+        } = self.beginning.as_ref().expect("the backup has needed it");
+        let members: BTreeMap<_, _> = members
+            .iter()
+            .map(|(index, member)| (self.fleet.sites[*index].address.clone(), member))
+            .collect();
         self.fleet.on(machines, |site| {
+            let member = members.get(&site.address);
             let has_unit = site
                 .state
                 .as_ref()
@@ -424,6 +430,13 @@ impl Migration {
             let data_dir: String = agent.change(Request::Prepare(preparation.clone()))?;
             if has_unit {
                 agent.remote.keep_removed_member_stopped(&data_dir)?;
+            }
+            if let Some(member) = member {
+                let delivery = Delivery {
+                    files: member.files.clone().into_iter().collect(),
+                    ..Delivery::default()
+                };
+                agent.remote.deliver(member, &delivery)?;
             }
             Ok(Outcome::Done)
         })

@@ -21,7 +21,7 @@ use crate::setup::environment::CLUSTER_STATE;
 use crate::setup::rotation::Stage;
 use crate::setup::settings::CONFIG_DIRECTORY;
 use crate::setup::trust_log::{self, Change, Log};
-use crate::setup::{data_keys, peer_list, revocation};
+use crate::setup::{data_keys, peer_list, revocation, static_pod};
 use kelson_member::config::flags;
 
 /// The variables that matter only for a member's first start on its data, so that changing them needs no
@@ -200,7 +200,14 @@ impl Differences<'_> {
         let replaces_packaged_binary = self.binary != BinaryState::Installed
             && facts.binary_stamp.is_some()
             && facts.binary.starts_with("/usr/bin/");
-        if let Some(address) = &facts.missing_address {
+        let conflicts = static_pod::conflicts(&member.variables, &facts.unit);
+        if let Some(name) = conflicts.first().filter(|_| facts.unit.is_static_pod()) {
+            Some(format!(
+                "kubeadm owns {name}, and its manifest has another value. Delete that variable from kelson.env. To \
+                 change the setting, put it into etcd.local of kubeadm's ClusterConfiguration, and run 'kubeadm \
+                 upgrade node' on one node at a time"
+            ))
+        } else if let Some(address) = &facts.missing_address {
             // The member could not listen, and would exit at every start.
             let remedy = match facts.data {
                 Data::None => "Use the address by which the members reach each other".to_owned(),
@@ -361,7 +368,7 @@ fn change(name: &str, from: &Variables, to: &Variables) -> String {
 }
 
 /// Whether the plan may print `value`. An unknown variable or a URL with a user could hold a password.
-pub(super) fn may_show(name: &str, value: &str) -> bool {
+pub(crate) fn may_show(name: &str, value: &str) -> bool {
     let is_public = match name.strip_prefix("ETCD_") {
         Some(flag) => {
             let flag = flag.to_lowercase().replace('_', "-");

@@ -36,6 +36,8 @@ mod validity;
 use std::collections::BTreeSet;
 
 pub(super) use self::contact::Context;
+pub(super) use self::differences::may_show;
+pub(super) use self::probation::Probation;
 pub(super) use self::recreation::Held;
 use self::revocations::Revocations;
 pub(super) use self::site::{ReadsFacts, Site, Unreachable};

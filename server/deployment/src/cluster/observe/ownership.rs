@@ -36,9 +36,17 @@ pub(super) fn foreign(
 ) -> Option<String> {
     const SET_ASIDE: &str = "move that data aside as described in docs/production.md#start-over";
     let address = &member.address;
-    if facts.is_static_pod {
+    if facts.was_static_pod {
         return Some(format!(
-            "kubeadm manages the member on {address}, so only 'kelson cluster adopt' and 'leave' work there"
+            "kubeadm manages the member on {address}, which the cluster directory does not record. If that is this \
+             cluster's member, run 'kelson cluster pull {directory}'"
+        ));
+    }
+    if facts.pod.as_ref().is_some_and(|pod| !pod.has_manifest) {
+        return Some(format!(
+            "{address} has no manifest of the member. If the node has left the cluster, run 'kelson cluster remove \
+             {directory} {}'. To bring it back, run 'kubeadm join --control-plane' on it",
+            member.name
         ));
     }
     if facts.is_etcds {

@@ -18,7 +18,7 @@ const FAILING_TIME: Duration = Duration::from_secs(10);
 
 /// What the run knows about one member's backups.
 #[derive(Default)]
-pub(super) struct Probation {
+pub(crate) struct Probation {
     /// The destinations at the first observation.
     former: Destinations,
     /// Whether the archive worked then.
@@ -46,7 +46,7 @@ impl Probation {
     }
 
     /// Notes that the member starts with changed files, and with the destinations `new`.
-    pub(super) fn begin(&mut self, new: Destinations) {
+    pub(crate) fn begin(&mut self, new: Destinations) {
         let keeps_archive = self.had_archive && new.archive.is_some();
         self.since = None;
         self.state = match keeps_archive || new.changed_from(&self.former) != Destinations::default() {
@@ -60,7 +60,7 @@ impl Probation {
     }
 
     /// Takes the `report` of the serving member, which has the `destinations`.
-    pub(super) fn observe(&mut self, now: Duration, destinations: Destinations, report: &Report) {
+    pub(crate) fn observe(&mut self, now: Duration, destinations: Destinations, report: &Report) {
         if self.state != Backups::Unproven {
             return;
         }
@@ -78,8 +78,8 @@ impl Probation {
         self.state = match error {
             Some(error) if lasted >= FAILING_TIME => Backups::Broken(format!("cannot use the archive ({error})")),
             _ if lacks_backup && report.backup.scheduled_failures > 0 => Backups::Broken(
-                "cannot write its scheduled backups. 'journalctl -u kelson' on its host shows the cause. The service's user must \
-                 be able to write the directory, and one outside of /var/lib/kelson needs ReadWritePaths= in the unit"
+                "cannot write its scheduled backups. Its log shows the cause. The service's user must be able to write the directory. \
+                 Under systemd, one outside of /var/lib/kelson needs ReadWritePaths= in the unit"
                     .to_owned(),
             ),
             None if is_archiving && !lacks_backup => Backups::Unquestioned,
@@ -87,7 +87,7 @@ impl Probation {
         };
     }
 
-    pub(super) fn state(&self) -> &Backups {
+    pub(crate) fn state(&self) -> &Backups {
         &self.state
     }
 }

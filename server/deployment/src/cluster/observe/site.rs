@@ -24,7 +24,8 @@ use crate::cluster::desired::destinations::Destinations;
 use crate::cluster::desired::{DesiredMember, Scope};
 use crate::cluster::remote::facts::Facts;
 use crate::cluster::remote::machine::{Delivery, Remote};
-use crate::cluster::world::{Backups, Condition, Data, Fallback, HostState, Intent, View};
+use crate::cluster::world::{ApiServer, Backups, Condition, Data, Fallback, HostState, Intent, View};
+use crate::host_migration::protocol::Readiness;
 use crate::setup::certificate::Certificate;
 use crate::setup::contradictions::Repair;
 use crate::setup::environment::{self, PEER_URLS};
@@ -89,6 +90,8 @@ pub(crate) struct Site<R = Remote> {
     pub(super) binary: BinaryState,
     pub(super) progress: Progress,
     probation: Probation,
+    /// Whether the node's kube-apiserver was down beside a running member before the run stopped anything.
+    ignores_api_server: bool,
     pub(super) failure: Option<String>,
     failure_with_change: Option<String>,
     /// Whether the member's last answer came through ssh, and not directly.
@@ -128,6 +131,7 @@ impl<R: ReadsFacts> Site<R> {
             binary: BinaryState::default(),
             progress: Progress::default(),
             probation: Probation::default(),
+            ignores_api_server: false,
             failure: None,
             failure_with_change: None,
             uses_tunnel: false,
@@ -287,7 +291,17 @@ impl<R: ReadsFacts> Site<R> {
     pub(crate) fn note_stop(&mut self) {
         self.progress = Progress::default();
         self.failure = None;
+        self.ignores_api_server = false;
         self.probation.end();
+    }
+
+    fn api_server(&self) -> ApiServer {
+        let readiness = self.facts.pod.as_ref().and_then(|pod| pod.api_server);
+        match readiness.filter(|_| self.facts.is_running && !self.ignores_api_server) {
+            None | Some(Readiness::Ready) => ApiServer::Unquestioned,
+            Some(Readiness::Starting) => ApiServer::Starting,
+            Some(Readiness::Down) => ApiServer::Down,
+        }
     }
 
     pub(super) fn observe_backups(&mut self, now: Duration, is_first_observation: bool) {
@@ -350,6 +364,7 @@ impl<R: ReadsFacts> Site<R> {
 
     fn choose_scope(&mut self) {
         self.is_observed = true;
+        self.ignores_api_server = self.api_server() == ApiServer::Down;
         self.was_installed = ownership::is_installed(&self.wanted, &self.facts);
         let is_named = matches!(self.intent, Intent::Join | Intent::Replace);
         let installed_urls = environment::urls(&self.facts.flattened, PEER_URLS);
@@ -601,6 +616,7 @@ impl<R: ReadsFacts> Site<R> {
                 true => Fallback::Needed,
             },
             backups: backups.clone(),
+            api_server: self.api_server(),
             free_bytes: self.successor_facts.as_ref().unwrap_or(facts).free_bytes,
         }
     }

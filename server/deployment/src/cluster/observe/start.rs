@@ -9,6 +9,17 @@ use crate::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 /// cluster directory, quoted for a shell.
 pub(super) fn obstacle(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     ignored_settings(facts)
+        .or_else(|| {
+            Some(
+                facts
+                    .pod
+                    .as_ref()?
+                    .obstacle
+                    .as_ref()?
+                    .trim_end_matches('.')
+                    .to_owned(),
+            )
+        })
         .or_else(|| missing_files(member, facts, directory))
         .or_else(|| validity::obstacle_to_start(member, facts, directory))
         .or_else(|| taken_port(member, facts))

@@ -135,7 +135,7 @@ pub(super) fn is_flag_of_unit(facts: &Facts, name: &str) -> bool {
         .arguments
         .iter()
         .filter_map(|word| word.split('=').next()?.strip_prefix('-'));
-    given_flags.any(|given| given.strip_prefix('-').unwrap_or(given) == flag)
+    !facts.unit.is_static_pod() && given_flags.any(|given| given.strip_prefix('-').unwrap_or(given) == flag)
 }
 
 /// Returns the machine's `kelson.env` with the variables of `wanted` that are delivered.

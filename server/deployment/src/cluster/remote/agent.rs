@@ -11,25 +11,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 
-use super::machine::{Remote, call};
+use super::machine::Remote;
 use super::session::Session;
 use crate::cluster::desired::binary::Binary;
 use crate::host_migration::protocol::{AGENT_COMMAND, Call, DATA, Options, REPLY, Request};
-use kelson_member::base::escape::shell_word;
 
-/// Time limit of the copy's arrival after its last byte was sent, and of an observation. Other requests have
-/// none, because their time grows with the data.
+/// Time limit of an observation. Other requests have none, because their time grows with the data.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A machine with a copy of the binary. The copy is deleted when this value is dropped, or when the machine
-/// has not heard from the workstation for a minute.
+/// A machine with a copy of the binary.
 pub(crate) struct Agent {
     pub remote: Remote,
     pub options: Options,
-    /// The directory of the copy, as a word of the shell.
-    directory: String,
-    /// Keeps the copy.
-    holder: Session,
 }
 
 /// A shadow whose copy is equal to etcd's data, and that follows etcd.
@@ -49,26 +42,13 @@ impl RunningShadow {
 impl Agent {
     /// Copies `binary` to the machine of `remote`.
     pub(crate) fn install(mut remote: Remote, binary: &Binary, options: Options) -> anyhow::Result<Self> {
-        let mut file =
-            File::open(&binary.path).with_context(|| format!("cannot read {}", binary.path.display()))?;
-        let bytes = file.metadata()?.len().to_string();
-        let mut session = remote.start_script(
-            &call("receive_agent", [&*bytes, binary.digest()?]),
-            "await_silence",
-        )?;
-        session.send(&mut file)?;
-        let directory = session.await_end(SHORT_TIMEOUT)?.concat();
-        Ok(Self {
-            remote,
-            options,
-            directory: shell_word(&directory),
-            holder: session.keep_alive()?,
-        })
+        remote.install_agent(binary)?;
+        Ok(Self { remote, options })
     }
 
     /// Whether the connection to the machine has ended.
     pub(crate) fn is_lost(&mut self) -> bool {
-        !self.holder.is_alive()
+        !self.remote.has_agent()
     }
 
     /// Keeps other runs off the machine, until this value is dropped.
@@ -127,8 +107,7 @@ impl Agent {
 
     fn start(&mut self, request: Request, prologue: &str) -> anyhow::Result<Session> {
         // Temporary files are deleted with the copy, also if the agent is killed.
-        let directory = &self.directory;
-        let script = format!("{prologue}\nTMPDIR={directory} {directory}/kelson {AGENT_COMMAND} 9<&-");
+        let script = format!("{prologue}\nTMPDIR=$AGENT \"$AGENT/kelson\" {AGENT_COMMAND} 9<&-");
         let mut session = self.remote.start_script(&script, "")?;
         let call = serde_json::to_string(&Call {
             options: self.options.clone(),
@@ -136,16 +115,6 @@ impl Agent {
         })?;
         session.send(&mut (call + "\n").as_bytes())?;
         Ok(session)
-    }
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        // If this fails, the machine deletes the copy once the holder's session has ended.
-        let removal = self
-            .remote
-            .start_script(&format!("rm -rf {}", self.directory), "");
-        let _ = removal.and_then(|session| session.finish(SHORT_TIMEOUT));
     }
 }
 

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use time::OffsetDateTime;
 
 use crate::cluster::world::{Data, Identity};
+use crate::host_migration::protocol::PodFacts;
 use crate::setup::env_file::{self, Variables};
 use crate::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
 use crate::setup::trust_log::Log;
@@ -43,8 +44,13 @@ pub(crate) struct Facts {
     pub lacks_needrestart_exemption: bool,
     /// Whether `leave` or an unfinished `adopt` has blocked the service, so that etcd can run.
     pub is_etcds: bool,
-    /// Whether `adopt` has found kubeadm's static pod there.
-    pub is_static_pod: bool,
+    /// Whether `adopt` has found kubeadm's static pod on a machine that was examined for a member under
+    /// systemd.
+    pub was_static_pod: bool,
+    /// Whether such a machine has no unit, and has a static pod with Kelson's image.
+    pub has_kelsons_pod: bool,
+    /// The state of a machine that was examined for a static pod.
+    pub pod: Option<PodFacts>,
     /// Whether the process runs another binary than the installed one.
     pub runs_other_binary: bool,
     /// Whether a file that the process has read at its start has changed since.
@@ -198,7 +204,7 @@ impl Facts {
                 STANDARD.decode(certificates).ok()?,
             ))
         };
-        Self {
+        let facts = Self {
             time: text("time")
                 .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds.parse().ok()?).ok()),
             // A service that waits for its next attempt is `activating` too, and has no process.
@@ -222,7 +228,9 @@ impl Facts {
             lacks_drop_in: has("lacks_drop_in"),
             lacks_needrestart_exemption: has("lacks_needrestart_exemption"),
             is_etcds: has("is_etcds"),
-            is_static_pod: has("is_static_pod"),
+            was_static_pod: has("was_static_pod"),
+            has_kelsons_pod: has("has_kelsons_pod"),
+            pod: None,
             runs_other_binary: has("runs_other_binary"),
             is_stale: has("is_stale"),
             binary: text("binary").unwrap_or_default(),
@@ -261,6 +269,27 @@ impl Facts {
             usage: text("usage").unwrap_or_default(),
             free_bytes: values("free_blocks").next().and_then(free_bytes),
             missing_address: text("missing_address"),
+        };
+        match values("pod").next() {
+            Some(json) => facts.of_static_pod(serde_json::from_str(json).unwrap_or_default()),
+            None => facts,
+        }
+    }
+
+    /// Describes `pod` in the terms of a unit, so that the same rules apply. Its image has the binary.
+    fn of_static_pod(self, pod: PodFacts) -> Self {
+        Self {
+            is_enabled: pod.has_manifest && !pod.is_parked,
+            environment: pod.applied_variables.clone(),
+            unit: Unit::of_static_pod(pod.flags.clone(), pod.variables.clone()),
+            is_etcds: pod.is_etcds,
+            binary_stamp: Some(String::new()),
+            has_user: true,
+            has_unit: true,
+            // kubeadm sets a node up without that file, which is the same as an empty one.
+            settings: self.settings.or(pod.has_manifest.then(Variables::new)),
+            pod: Some(pod),
+            ..self
         }
     }
 }

@@ -15,14 +15,16 @@ use base64::engine::general_purpose::STANDARD;
 use super::facts::Facts;
 use super::session::Session;
 use super::ssh::{self, Connection};
+use crate::cluster::desired::binary::Binary;
 use crate::cluster::desired::destinations::Destinations;
 use crate::cluster::desired::{ClientUrls, DesiredMember};
 use crate::cluster::world::{Data, LogPosition};
 use crate::drop_ins;
+use crate::host_migration::protocol::Login;
 use crate::setup::digest::sha256_hex;
 use crate::setup::revocation;
 use crate::setup::secrets::CLUSTER_ID_FILE;
-use crate::setup::settings::{DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
+use crate::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
 use crate::setup::{clients, data_keys, env_file, trust_log};
 use kelson_commands::common::progress;
 use kelson_member::base::escape::shell_word;
@@ -30,6 +32,8 @@ use kelson_member::config::archive::Location;
 use kelson_member::config::urls::Url;
 
 const LIBRARY: &str = include_str!("machine.sh");
+const SYSTEMD: &str = include_str!("systemd.sh");
+const STATIC_POD: &str = include_str!("static_pod.sh");
 /// A link to `deploy/systemd/kelson.service`, so that the crate's package has the file.
 const UNIT: &str = include_str!("kelson.service");
 /// A link to `deploy/debian/needrestart.conf`.
@@ -58,6 +62,26 @@ pub(crate) struct Delivery {
 pub(crate) struct Remote {
     connection: Connection,
     lock: Option<Session>,
+    agent: Option<AgentCopy>,
+    /// Whether the member is in kubeadm's static pod, and not under systemd.
+    is_static_pod: bool,
+}
+
+/// A temporary copy of the `kelson` binary on a machine. The machine deletes it when it has not heard from the
+/// workstation for a minute.
+struct AgentCopy {
+    directory: String,
+    holder: Session,
+}
+
+impl Drop for Remote {
+    fn drop(&mut self) {
+        if self.agent.is_some() {
+            // If this fails, the machine deletes the copy once the holder's session has ended.
+            let removal = self.start_script(r#"rm -rf "$AGENT""#, NO_EPILOGUE);
+            let _ = removal.and_then(|session| session.finish(READ_TIMEOUT));
+        }
+    }
 }
 
 /// The outcome of a connection from one machine to another's port.
@@ -91,7 +115,54 @@ impl Remote {
         Ok(Self {
             connection: Connection::open(user, address, urls)?,
             lock: None,
+            agent: None,
+            is_static_pod: false,
         })
+    }
+
+    /// Copies `binary` to the machine, until this value is dropped.
+    pub(crate) fn install_agent(&mut self, binary: &Binary) -> anyhow::Result<()> {
+        let mut file =
+            File::open(&binary.path).with_context(|| format!("cannot read {}", binary.path.display()))?;
+        let bytes = file.metadata()?.len().to_string();
+        let mut session = self.start_script(
+            &call("receive_agent", [&*bytes, binary.digest()?]),
+            "await_silence",
+        )?;
+        session.send(&mut file)?;
+        self.agent = Some(AgentCopy {
+            directory: session.await_end(READ_TIMEOUT)?.concat(),
+            holder: session.keep_alive()?,
+        });
+        Ok(())
+    }
+
+    /// Whether the machine has the copy of [`Self::install_agent`], and is still connected.
+    pub(super) fn has_agent(&mut self) -> bool {
+        self.agent.as_mut().is_some_and(|agent| agent.holder.is_alive())
+    }
+
+    /// Treats the member as a static pod from now on. The node has no `kelson`, so it gets a copy of `binary`
+    /// unless it has one.
+    pub(crate) fn use_static_pod(&mut self, binary: &Binary) -> anyhow::Result<()> {
+        if self.agent.is_none() {
+            self.install_agent(binary)?;
+        }
+        self.is_static_pod = true;
+        Ok(())
+    }
+
+    /// Returns the client certificate that kubeadm has issued for the node's health checks, and its CA.
+    pub(crate) fn kubeadm_login(&mut self) -> anyhow::Result<Login> {
+        let output = self.read_at(DEFAULT_DATA_DIR, "pod login")?.concat();
+        serde_json::from_str(&output).context("cannot read kubeadm's client certificate")
+    }
+
+    /// Whether the machine has a file at `path`.
+    pub(crate) fn has_file(&mut self, member: &DesiredMember, path: &str) -> anyhow::Result<bool> {
+        Ok(!self
+            .read(member, &format!("print_needed_file 0 {}", on_machine(path)))?
+            .is_empty())
     }
 
     /// Returns the local URLs that lead through ssh to those given to [`Self::open`].
@@ -130,9 +201,9 @@ impl Remote {
         )];
         let numbered_files = member.needed_files.iter().enumerate();
         for (number, path) in numbered_files {
-            calls.push(call("print_needed_file", [&*number.to_string(), path]));
+            calls.push(format!("print_needed_file {number} {}", on_machine(path)));
             if wanted.file_at(path).and_then(revocation::issue_time).is_some() {
-                calls.push(call("print_list_head", [&*number.to_string(), path]));
+                calls.push(format!("print_list_head {number} {}", on_machine(path)));
             }
         }
         let mut facts = Facts::parse(&self.read(member, &calls.join("\n"))?, &member.needed_files);
@@ -295,6 +366,7 @@ impl Remote {
             ));
         }
         calls.push(call("install_service", [UNIT.trim_end()]));
+        calls.push("begin_delivery".to_owned());
         calls.extend(
             delivery
                 .files
@@ -337,7 +409,7 @@ impl Remote {
 
     /// Starts the member unless systemd has done so, or is about to.
     pub(crate) fn ensure_started(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
-        self.change(member, "manage start --no-block kelson").map(drop)
+        self.change(member, "launch").map(drop)
     }
 
     pub(crate) fn drop_former(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
@@ -350,7 +422,7 @@ impl Remote {
             .map(drop)
     }
 
-    /// Stops and disables the service.
+    /// Stops and disables the service. A static pod is parked, together with the node's control plane.
     pub(crate) fn halt(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, "halt").map(drop)
     }
@@ -450,9 +522,9 @@ impl Remote {
         self.start_at(directories, member.has_instance, calls, epilogue)
     }
 
-    /// Starts `calls`, which use no member's directories.
+    /// Starts `calls`, which use only `machine.sh` and no member's directories.
     pub(super) fn start_script(&mut self, calls: &str, epilogue: &str) -> anyhow::Result<Session> {
-        self.start_at([DEFAULT_DATA_DIR, ""], false, calls, epilogue)
+        self.start_after(LIBRARY, calls, epilogue)
     }
 
     /// Starts `calls` for a member with this data directory and this WAL directory.
@@ -463,40 +535,55 @@ impl Remote {
         calls: &str,
         epilogue: &str,
     ) -> anyhow::Result<Session> {
+        let [data_dir, wal_dir] = directories.map(shell_word);
+        let has_instance = if has_instance { "yes" } else { "" };
+        let library = match self.is_static_pod {
+            true => format!("{LIBRARY}\n{STATIC_POD}"),
+            false => library_for_systemd(),
+        };
+        let prologue =
+            format!("DATA_DIR={data_dir} WAL_DIR={wal_dir} HAS_INSTANCE={has_instance}\n{library}");
+        self.start_after(&prologue, calls, epilogue)
+    }
+
+    fn start_after(&mut self, prologue: &str, calls: &str, epilogue: &str) -> anyhow::Result<Session> {
         // Another run may have the lock by now, and both could count this member towards their quorums.
         if self.lock.as_mut().is_some_and(|lock| !lock.is_alive()) {
             bail!("the SSH session that held the host's lock has ended");
         }
-        let [data_dir, wal_dir] = directories.map(shell_word);
-        let has_instance = if has_instance { "yes" } else { "" };
+        let agent = shell_word(self.agent.as_ref().map_or("", |agent| &agent.directory));
         self.connection.start(
-            &format!(
-                "DATA_DIR={data_dir} WAL_DIR={wal_dir} HAS_INSTANCE={has_instance}\n{}\n{calls}",
-                library()
-            ),
+            &format!("AGENT={agent}\n{prologue}\n{calls}"),
             epilogue,
-            &operations(calls),
+            &operations(prologue, calls),
         )
     }
 }
 
-/// Returns the names of the functions of `machine.sh` that `calls` use, without their arguments.
-fn operations(calls: &str) -> Vec<&str> {
+/// Returns the names of the functions of `library` that `calls` use, without their arguments.
+fn operations<'a>(library: &str, calls: &'a str) -> Vec<&'a str> {
     let first_words = calls.lines().filter_map(|line| line.split(' ').next());
     let mut names: Vec<_> = first_words
-        .filter(|word| env_file::is_name(word) && LIBRARY.contains(&format!("\n{word}() ")))
+        .filter(|word| env_file::is_name(word) && library.contains(&format!("\n{word}() ")))
         .collect();
     names.dedup();
     names
 }
 
-/// Returns `machine.sh`, preceded by the constants that it shares with the Rust code.
-fn library() -> String {
+/// Returns `machine.sh` and `systemd.sh`, preceded by the constants that they share with the Rust code.
+fn library_for_systemd() -> String {
     format!(
-        "{} NEEDRESTART_TEXT={}\n{LIBRARY}",
+        "{} NEEDRESTART_TEXT={}\n{LIBRARY}\n{SYSTEMD}",
         drop_ins::shell_variables(),
         shell_word(NEEDRESTART_EXEMPTION.trim_end())
     )
+}
+
+/// Returns `text` as a word of the shell, in which `/etc/kelson` becomes the directory of the member's files.
+fn on_machine(text: &str) -> String {
+    let separator = format!("{CONFIG_DIRECTORY}/");
+    let parts: Vec<_> = text.split(&separator).map(shell_word).collect();
+    parts.join(r#""$CONFIG"/"#)
 }
 
 /// Returns the shell command that calls `function` with `arguments`.
@@ -512,7 +599,7 @@ fn with_settings(member: &DesiredMember, call: &str) -> String {
         .flattened
         .iter()
         .filter(|(name, _)| env_file::is_name(name))
-        .map(|(name, value)| format!("{name}={} ", shell_word(value)));
+        .map(|(name, value)| format!("{name}={} ", on_machine(value)));
     format!(
         "with_settings() {{ {}\"$@\"; }}\n{call}",
         assignments.collect::<String>()
@@ -573,7 +660,7 @@ mod tests {
         let script = format!(
             "DATA_DIR=. WAL_DIR= HAS_INSTANCE=\n{}\n\
              UNITS=$PWD/units CONFIG=$PWD NEEDRESTART=$PWD/conf.d/kelson.conf\nmanage() {{ :; }}\n{calls}",
-            library()
+            library_for_systemd()
         );
         let output = Command::new("sh")
             .args(["-c", &script])

@@ -53,6 +53,7 @@ impl Host {
             }
             Runner::Pod(pod) => {
                 pod.check(findings);
+                survey.settings_obstacle = pod.check_settings_directory();
                 etcds_settings.directory = "/".into();
                 inspect(&etcds_settings, &account, |_| true, findings);
                 survey.settings = etcds_settings.flattened().unwrap_or_default();

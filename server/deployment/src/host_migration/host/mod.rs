@@ -206,7 +206,7 @@ impl Host {
         match (&self.runner, self.in_charge) {
             (Runner::Service(service), Some(Server::Kelson)) => service.kelson.last_log_line(),
             (Runner::Service(service), _) => service.etcd.last_log_line(),
-            (Runner::Pod(_), _) => Pod::last_log_line(),
+            (Runner::Pod(pod), _) => pod.last_log_line(),
         }
     }
 
@@ -297,14 +297,15 @@ impl Host {
     fn kelsons_settings(&self) -> ServerInvocation {
         match &self.runner {
             Runner::Service(_) => ServerInvocation::of_environment_file(),
-            Runner::Pod(pod) => pod.settings.clone(),
+            Runner::Pod(pod) => pod.kelsons_settings(),
         }
     }
 
     /// Returns the settings that etcd will start with. Kelson's stand in for unknown ones.
     fn etcds_settings(&self) -> ServerInvocation {
-        let Runner::Service(service) = &self.runner else {
-            return self.kelsons_settings();
+        let service = match &self.runner {
+            Runner::Service(service) => service,
+            Runner::Pod(pod) => return pod.settings.clone(),
         };
         let UnitSettings {
             mut known,

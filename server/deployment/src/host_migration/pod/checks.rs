@@ -1,19 +1,21 @@
-//! The checks of a static pod before either migration stops it.
+//! The checks of a static pod before a command stops it.
 
 use std::path::Path;
 
 use anyhow::bail;
 
+use super::component::{API_SERVER, Component};
 use super::manifest::{self, Manifest};
-use super::{ETCD_IMAGE_FILE, MANIFEST, ORIGINAL_MANIFEST, Pod, api_server, kubelet};
+use super::{ETCD_IMAGE_FILE, MANIFEST, ORIGINAL_MANIFEST, Pod, kubelet};
 use crate::host_migration::paths::{self, is_same};
-use crate::host_migration::protocol::{API_SERVER_MANIFEST, Findings};
+use crate::host_migration::protocol::Findings;
 use crate::host_migration::runnable::{check_settings, check_writable};
 use crate::host_migration::system;
+use crate::pod_launch::Start;
 use crate::setup::settings::CONFIG_DIRECTORY;
 use kelson_member::config::flags::releases::Release;
 
-use super::runtime::Sandboxes;
+use super::runtime::{self, Sandboxes};
 
 impl Pod {
     /// Fails unless the host has the pod's directories at the same paths. All other code relies on that.
@@ -35,9 +37,19 @@ impl Pod {
         Ok(())
     }
 
-    /// Checks that the manifests can be parked and edited, and that the kubelet will run the result.
-    pub(crate) fn check(&self, findings: &mut Findings) {
-        if kubelet().is_none() {
+    /// Returns why the member cannot get a `kelson.env`.
+    pub(crate) fn check_settings_directory(&self) -> Option<String> {
+        self.settings_directory().is_none().then(|| {
+            format!(
+                "Kelson's settings belong beside kubeadm's etcd/server.crt, but the --cert-file in {MANIFEST} is \
+                 another file, or is in no hostPath volume."
+            )
+        })
+    }
+
+    /// Checks that the pod and the `components` can be parked, and that the kubelet will start them again.
+    pub(super) fn check_node(&self, components: &[Component], findings: &mut Findings) {
+        if kubelet::process().is_none() {
             findings
                 .problem("the kubelet is not running, so nothing would start the member again. Start it.");
         }
@@ -46,22 +58,38 @@ impl Pod {
                 "crictl, which pulls the image and watches the pods, fails: {cause:#}."
             ));
         }
+        // The second look rules out a pod that has stopped meanwhile.
+        let is_running = || !self.is_parked && self.process().is_some();
+        if is_running() && runtime::lacks(&self.manifest.pod_name()) && is_running() {
+            findings.problem(
+                "crictl does not list the running member's pod, so it asks another container runtime than the \
+                 kubelet's. Set runtime-endpoint in /etc/crictl.yaml to the kubelet's containerRuntimeEndpoint.",
+            );
+        }
         check_writable(&[manifest::DIRECTORY, CONFIG_DIRECTORY], findings);
-        let parked_pods = [
-            Some(self.manifest.pod_name()),
-            api_server::manifest().map(|own| own.pod_name()),
-        ];
+        let manifests = components.iter().filter_map(|component| component.manifest());
+        let mut parked_pods: Vec<_> = manifests.map(|own| own.pod_name()).collect();
+        parked_pods.push(self.manifest.pod_name());
         for (path, other) in Manifest::all_installed() {
-            let is_known = [MANIFEST, API_SERVER_MANIFEST].map(Path::new).contains(&&*path);
-            if !is_known && parked_pods.contains(&Some(other.pod_name())) {
+            let mut known_paths = components
+                .iter()
+                .map(|component| component.installed)
+                .chain([MANIFEST]);
+            if !known_paths.any(|known| path == Path::new(known)) && parked_pods.contains(&other.pod_name()) {
                 findings.problem(format!(
                     "the kubelet also reads {}, and could run that pod instead. Move the file elsewhere.",
                     path.display()
                 ));
             }
         }
+    }
+
+    /// Checks that the manifests can be parked and edited, and that the kubelet will run the result.
+    pub(crate) fn check(&self, findings: &mut Findings) {
+        self.check_node(&[API_SERVER], findings);
         let has_other_settings = self.process().is_some_and(|(_, process)| {
             let environment = process.environment();
+            let environment = Start::of(&environment).original(&environment);
             let flags = self
                 .settings
                 .flags
@@ -87,6 +115,14 @@ impl Pod {
             findings.warnings.push(format!(
                 "The rollback removes {} from the manifest, because etcd would not start otherwise.",
                 removed_flags.join(", ")
+            ));
+        }
+        let mut lost_names = Vec::from_iter(self.own_variables().into_keys());
+        lost_names.retain(|name| name.starts_with("ETCD_") && !name.starts_with("ETCD_INITIAL_CLUSTER"));
+        if !lost_names.is_empty() {
+            findings.warnings.push(format!(
+                "etcd does not read kelson.env, so it runs without {}. Add what etcd needs to {MANIFEST} first.",
+                lost_names.join(", ")
             ));
         }
         let mut settings = self.manifest.without_kelsons_flags().settings();

@@ -89,6 +89,12 @@ impl Manifest {
         self.container()["image"].as_str().unwrap_or_default()
     }
 
+    /// Returns the address and the port that kubeadm has recorded in the manifest of kube-apiserver.
+    pub(super) fn advertised_endpoint(&self) -> Option<&str> {
+        self.pod["metadata"]["annotations"]["kubeadm.kubernetes.io/kube-apiserver.advertise-address.endpoint"]
+            .as_str()
+    }
+
     /// Whether the kubelet contacts the registry at each start, even if the node has the image.
     pub(super) fn always_pulls(&self) -> bool {
         self.container()["imagePullPolicy"] == "Always"

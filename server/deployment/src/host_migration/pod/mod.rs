@@ -12,22 +12,30 @@
 //! 3. Remove the stopped pods, so that the kubelet does not treat the next start as a crash loop.
 //! 4. Install the store's new manifest, and restore that of kube-apiserver unchanged.
 //!
-//! `manifest.rs` reads and edits a manifest, `runtime.rs` calls the container runtime, `api_server.rs` parks
-//! kube-apiserver, and `checks.rs` has the checks that come first.
+//! A kube-apiserver on another host cannot be parked. While the store's manifest is missing, the kubelet then
+//! tries again and again to delete the mirror pod, and each attempt blocks the whole kubelet for 34 s. So such
+//! a node gets its new manifest in place if it can, and otherwise a restart of its kubelet.
+//!
+//! `manifest.rs` reads and edits a manifest, `runtime.rs` calls the container runtime, `kubelet.rs` finds the
+//! kubelet, `component.rs` parks the other pods, and `checks.rs` has the checks that come first. `control.rs`
+//! uses the same steps for the commands that follow a migration.
 
-mod api_server;
 mod checks;
+mod component;
+pub(super) mod control;
+mod kubelet;
 mod manifest;
 mod runtime;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-pub(super) use self::api_server::restore as restore_api_server;
+pub(super) use self::component::restore as restore_components;
+use self::component::{API_SERVER, Component};
 use self::manifest::Manifest;
 use self::runtime::Sandboxes;
 use super::conversion::has_etcd_database;
@@ -36,6 +44,9 @@ use super::paths::{self, is_same};
 use super::process::{GRACE_TIME, Process};
 use super::protocol::{ApiServer, KUBELET_TIMEOUT, Server};
 use super::system::{self, run};
+use crate::setup::directory::MEMBER_SETTINGS;
+use crate::setup::settings::Unit;
+use crate::setup::{env_file, static_pod};
 use kelson_member::import::shadow_dir::BESIDE_MEMBER;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
@@ -43,7 +54,7 @@ const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 const PARKED_MANIFEST: &str = "/etc/kelson/etcd.parked.yaml";
 /// A copy of etcd's manifest, for the operator.
 const ORIGINAL_MANIFEST: &str = "/etc/kelson/etcd.original.yaml";
-/// Holds the name of etcd's image. `machine.sh` recognizes a static pod by this file.
+/// Holds the name of etcd's image. `systemd.sh` recognizes a static pod by this file.
 const ETCD_IMAGE_FILE: &str = "/etc/kelson/etcd-image";
 /// Holds the name of the image that the rollback is to use, until Kelson starts again.
 const NEXT_IMAGE_FILE: &str = "/etc/kelson/etcd-image.next";
@@ -62,6 +73,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const KELSON_GRACE_TIME: Duration = Duration::from_secs(2);
 /// How long the kubelet needs to forget a pod after the runtime has stopped it.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
+/// How long a sandbox may be without a running container. The kubelet needs a second or two for an image that
+/// the node has. If the runtime cannot create the container, it may list none.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same if the kubelet first contacts a registry.
+const PULL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two calls to the runtime.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -73,8 +89,16 @@ pub(super) struct Pod {
     pub settings: ServerInvocation,
 }
 
-fn kubelet() -> Option<Process> {
-    Process::all().find(|process| process.name() == "kubelet")
+/// Kills the `process` of `server` unless it exits in time. It has got SIGTERM `elapsed` ago.
+fn kill_after_grace_time(server: Server, process: Process, elapsed: Duration) {
+    let grace_time = match server {
+        Server::Etcd => GRACE_TIME,
+        Server::Kelson => KELSON_GRACE_TIME,
+    };
+    if !process.await_exit(grace_time.saturating_sub(elapsed)) {
+        process.signal(Signal::KILL);
+        process.await_exit(EXIT_TIMEOUT);
+    }
 }
 
 impl Pod {
@@ -112,9 +136,45 @@ impl Pod {
 
     /// Returns the server that the kubelet runs. Only Kelson can run on Kelson's data, whatever the image is.
     pub(super) fn in_charge(&self) -> Option<Server> {
-        let is_kelsons =
-            self.has_kelsons_image() || self.settings.data_dir().join("member/identity").exists();
-        (!self.is_parked).then_some(if is_kelsons { Server::Kelson } else { Server::Etcd })
+        (!self.is_parked).then_some(if self.is_kelsons() {
+            Server::Kelson
+        } else {
+            Server::Etcd
+        })
+    }
+
+    fn is_kelsons(&self) -> bool {
+        self.has_kelsons_image() || self.settings.data_dir().join("member/identity").exists()
+    }
+
+    fn unit(&self) -> Unit {
+        let ServerInvocation { flags, variables, .. } = self.settings.clone();
+        Unit::of_static_pod(flags, variables.into_iter().collect())
+    }
+
+    /// Returns the host's path of the directory with the member's `kelson.env`, if the pod can read one.
+    fn settings_directory(&self) -> Option<PathBuf> {
+        self.manifest.host_path(&static_pod::directory(&self.unit())?)
+    }
+
+    /// Returns the variables that Kelson takes from its `kelson.env`, with the host's paths.
+    fn own_variables(&self) -> env_file::Variables {
+        let directory = self.settings_directory().unwrap_or_default();
+        let text = std::fs::read_to_string(directory.join(MEMBER_SETTINGS)).unwrap_or_default();
+        let mut variables = static_pod::effective(&env_file::parse_leniently(&text), &self.unit());
+        for value in variables.values_mut() {
+            *value = static_pod::relocated(value, &directory);
+        }
+        variables
+    }
+
+    /// Returns the settings that Kelson starts with.
+    pub(super) fn kelsons_settings(&self) -> ServerInvocation {
+        let own_variables = self.own_variables();
+        let mut settings = self.settings.clone();
+        settings.flags = self.unit().flags_beside(&own_variables);
+        settings.variables.extend(own_variables);
+        settings
     }
 
     /// Returns the server that runs on the manifest's data directory.
@@ -140,28 +200,25 @@ impl Pod {
         Some((if is_kelson { Server::Kelson } else { Server::Etcd }, process))
     }
 
-    /// Whether the runtime reports that the pod's container has exited. The program of a broken image exits
-    /// too quickly to be seen as a process.
+    /// Whether the runtime shows that the pod's container has exited, or could not be created. The program of a
+    /// broken image exits too quickly to be seen as a process.
     pub(super) fn has_exited(&self) -> bool {
         let pod = self.manifest.pod_name();
-        !self.is_parked
-            && Sandboxes::list()
-                .is_ok_and(|sandboxes| sandboxes.of(&pod).into_iter().any(runtime::has_exited))
+        let limit = if self.manifest.always_pulls() {
+            PULL_TIMEOUT
+        } else {
+            CREATION_TIMEOUT
+        };
+        !self.is_parked && Sandboxes::list().is_ok_and(|sandboxes| sandboxes.has_failed(&pod, limit))
     }
 
     /// Returns where the kubelet's kube-apiserver runs.
     pub(super) fn api_server() -> ApiServer {
-        let is_registered = |kubelet: Process| {
-            kubelet
-                .command_line()
-                .iter()
-                .any(|word| word.starts_with("--kubeconfig"))
-        };
-        if api_server::is_installed() {
+        if API_SERVER.is_installed() {
             ApiServer::Installed
-        } else if api_server::is_parked() {
+        } else if API_SERVER.is_parked() {
             ApiServer::Parked
-        } else if kubelet().is_some_and(is_registered) {
+        } else if kubelet::is_registered() {
             ApiServer::Remote
         } else {
             ApiServer::None
@@ -229,7 +286,7 @@ impl Pod {
 
     /// Stops the pod and kube-apiserver, and waits until the data may be converted.
     pub(super) fn halt(&self) -> anyhow::Result<()> {
-        self.park()?;
+        self.park(&[API_SERVER])?;
         self.await_removal(KUBELET_TIMEOUT)
     }
 
@@ -243,28 +300,55 @@ impl Pod {
 
     /// Makes the kubelet run `manifest` in place of the present pod.
     fn replace_by(&self, manifest: &Manifest) -> anyhow::Result<()> {
-        let is_halted = self.is_parked && !Path::new(STOPPING_FILE).exists() && !api_server::is_installed();
-        let is_running = !self.is_parked && manifest.text == self.manifest.text && self.process().is_some();
-        if !is_halted && !is_running {
-            self.park()?;
-            // Here the wait only saves time, because the kubelet never runs two pods of one name. So a
-            // timeout is no reason to leave the node without its pods.
-            let _ = self.await_removal(EXIT_TIMEOUT);
+        let is_changed = manifest.text != self.manifest.text;
+        let process = self.process().filter(|_| !self.is_parked);
+        let is_in_place = !self.is_parked && is_changed && Self::api_server() == ApiServer::Remote;
+        if !is_in_place && (is_changed || process.is_none()) {
+            self.clear_the_way()?;
         }
-        system::write_file(MANIFEST, 0o600, &manifest.text)?;
-        api_server::restore()?;
+        if is_in_place {
+            system::write_file(MANIFEST, 0o600, &manifest.text)?;
+            if let Some((server, process)) = process {
+                process.signal(Signal::TERM);
+                kill_after_grace_time(server, process, Duration::ZERO);
+            }
+        } else {
+            Self::install(manifest)?;
+        }
+        component::restore()?;
         system::remove(PARKED_MANIFEST)?;
         system::remove(STOPPING_FILE)
     }
 
-    fn park(&self) -> anyhow::Result<()> {
+    /// Parks the pod and kube-apiserver unless they are halted already, so that the next start is not delayed.
+    fn clear_the_way(&self) -> anyhow::Result<()> {
+        let is_halted = self.is_parked && !Path::new(STOPPING_FILE).exists() && !API_SERVER.is_installed();
+        if !is_halted {
+            self.park(&[API_SERVER])?;
+            // Here the wait only saves time, because the kubelet never runs two pods of one name. So a
+            // timeout is no reason to leave the node without its pods.
+            let _ = self.await_removal(EXIT_TIMEOUT);
+        }
+        Ok(())
+    }
+
+    fn install(manifest: &Manifest) -> anyhow::Result<()> {
+        let was_missing = !Path::new(MANIFEST).exists();
+        system::write_file(MANIFEST, 0o600, &manifest.text)?;
+        if was_missing && Self::api_server() == ApiServer::Remote {
+            kubelet::restart();
+        }
+        Ok(())
+    }
+
+    fn park(&self, components: &[Component]) -> anyhow::Result<()> {
         system::write_file(STOPPING_FILE, 0o644, "")?;
         system::write_file(PARKED_MANIFEST, 0o600, &self.manifest.text)?;
         system::remove(MANIFEST)?;
-        api_server::park()
+        components.iter().try_for_each(|component| component.park())
     }
 
-    /// Waits until both parked pods have been gone for [`SETTLING_TIME`], for at most `limit`.
+    /// Waits until the parked pods have been gone for [`SETTLING_TIME`], for at most `limit`.
     fn await_removal(&self, limit: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         let mut gone_since = None;
@@ -282,7 +366,7 @@ impl Pod {
         }
     }
 
-    /// Removes the stopped sandboxes of both parked pods.
+    /// Removes the stopped sandboxes of the parked pods.
     ///
     /// An unchanged manifest gives the same pod again. If the kubelet still finds that pod's exited
     /// container, it counts the next start as a restart after a crash, and delays it by 10 s. The delay
@@ -292,35 +376,29 @@ impl Pod {
         let Ok(sandboxes) = Sandboxes::stopped() else {
             return;
         };
-        let api_server_pod = api_server::manifest().map(|manifest| manifest.pod_name());
-        for pod in api_server_pod.into_iter().chain([self.manifest.pod_name()]) {
+        let components = component::parked().map(|manifest| manifest.pod_name());
+        for pod in components.chain([self.manifest.pod_name()]) {
             for sandbox in sandboxes.of(&pod) {
                 let _ = runtime::remove(sandbox);
             }
         }
     }
 
-    /// Kills what is left of the pods that were parked `elapsed` ago, and fails unless both are gone. The
+    /// Kills what is left of the pods that were parked `elapsed` ago, and fails unless all are gone. The
     /// kubelet sends SIGTERM by itself, but would let each server drain for 30 s.
     fn stop_pods(&self, elapsed: Duration) -> anyhow::Result<()> {
-        let api_server_pod = api_server::manifest().map(|manifest| manifest.pod_name());
         let remaining_pods = Sandboxes::list().map(|sandboxes| {
-            let of_api_server = api_server_pod.map(|pod| sandboxes.of(&pod)).unwrap_or_default();
-            for sandbox in &of_api_server {
+            let of_components: Vec<_> = component::parked()
+                .flat_map(|manifest| sandboxes.of(&manifest.pod_name()))
+                .collect();
+            for sandbox in &of_components {
                 // This fails if the container has exited meanwhile. Otherwise the next round tries again.
                 let _ = runtime::kill_containers(sandbox);
             }
-            of_api_server.len() + sandboxes.of(&self.manifest.pod_name()).len()
+            of_components.len() + sandboxes.of(&self.manifest.pod_name()).len()
         });
         if let Some((server, process)) = self.process() {
-            let grace_time = match server {
-                Server::Etcd => GRACE_TIME,
-                Server::Kelson => KELSON_GRACE_TIME,
-            };
-            if !process.await_exit(grace_time.saturating_sub(elapsed)) {
-                process.signal(Signal::KILL);
-                process.await_exit(EXIT_TIMEOUT);
-            }
+            kill_after_grace_time(server, process, elapsed);
             bail!("the process {} does not exit", process.pid);
         }
         match remaining_pods? {
@@ -331,8 +409,13 @@ impl Pod {
         }
     }
 
-    /// Returns the last line that a container of the pod has logged.
-    pub(super) fn last_log_line() -> anyhow::Result<String> {
+    /// Returns the last line that a container of the pod has logged, or why the pod has no container.
+    pub(super) fn last_log_line(&self) -> anyhow::Result<String> {
+        if Sandboxes::list().is_ok_and(|sandboxes| sandboxes.lacks_container(&self.manifest.pod_name())) {
+            return Ok(kubelet::last_error().unwrap_or_else(|| {
+                "none, because the runtime has started no container; see the kubelet's log".to_owned()
+            }));
+        }
         let pods = paths::entries(Path::new("/var/log/pods")).into_iter();
         let own_pods = pods.filter(|pod| paths::name_of(pod).starts_with("kube-system_etcd-"));
         let logs = own_pods.flat_map(|pod| paths::entries(&pod.join("etcd")));

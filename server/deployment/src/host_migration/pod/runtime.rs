@@ -1,7 +1,10 @@
 //! Calls to the node's container runtime, through `crictl`.
 
+use std::time::Duration;
+
 use anyhow::Context;
 use serde_json::Value;
+use time::OffsetDateTime;
 
 use super::manifest::{Manifest, PodName};
 use crate::host_migration::system::run;
@@ -72,6 +75,38 @@ impl Sandboxes {
             .filter_map(|sandbox| sandbox["id"].as_str())
             .collect()
     }
+
+    /// Whether the newest container of `pod` has exited or has failed to start, or none has started within
+    /// `limit`.
+    pub(super) fn has_failed(&self, pod: &PodName, limit: Duration) -> bool {
+        let is_overdue = |id: &str| {
+            let sandbox = self.all.iter().find(|sandbox| sandbox["id"] == id);
+            let nanoseconds = sandbox.and_then(|sandbox| sandbox["createdAt"].as_str()?.parse().ok());
+            let created_at =
+                nanoseconds.and_then(|time| OffsetDateTime::from_unix_timestamp_nanos(time).ok());
+            created_at.is_some_and(|time| OffsetDateTime::now_utc() >= time + limit)
+        };
+        self.of(pod).into_iter().any(|id| match newest_container(id) {
+            Ok(Some(state)) if state != CREATED => state == "CONTAINER_EXITED",
+            Ok(_) => is_overdue(id),
+            Err(_) => false,
+        })
+    }
+
+    /// Whether `pod` has a sandbox in which no container has started.
+    pub(super) fn lacks_container(&self, pod: &PodName) -> bool {
+        let is_empty =
+            |id| newest_container(id).is_ok_and(|state| state.is_none_or(|state| state == CREATED));
+        self.of(pod).into_iter().any(is_empty)
+    }
+}
+
+const CREATED: &str = "CONTAINER_CREATED";
+
+/// Whether `crictl` lists its runtime's pods, and `pod` is not among them.
+pub(super) fn lacks(pod: &PodName) -> bool {
+    let has_list = run("crictl", &["pods", "--output", "json"]).is_ok_and(|output| !output.is_empty());
+    has_list && Sandboxes::list().is_ok_and(|sandboxes| sandboxes.of(pod).is_empty())
 }
 
 /// Kills the running containers of `sandbox`.
@@ -87,13 +122,13 @@ pub(super) fn remove(sandbox: &str) -> anyhow::Result<()> {
     run("crictl", &["rmp", sandbox]).map(drop)
 }
 
-/// Whether the newest container of `sandbox` has exited, or has failed to start.
-pub(super) fn has_exited(sandbox: &str) -> bool {
-    let containers = list(&["ps", "--all", "--pod", sandbox], "containers").unwrap_or_default();
+/// Returns the state of the newest container of `sandbox`, if it has one.
+fn newest_container(sandbox: &str) -> anyhow::Result<Option<String>> {
+    let containers = list(&["ps", "--all", "--pod", sandbox], "containers")?;
     let newest = containers
         .iter()
         .max_by_key(|container| container["metadata"]["attempt"].as_u64());
-    newest.is_some_and(|container| container["state"] == "CONTAINER_EXITED")
+    Ok(newest.and_then(|container| Some(container["state"].as_str()?.to_owned())))
 }
 
 /// Pulls `image`. Unless `is_forced`, an image that the node already has is enough, because a node without a

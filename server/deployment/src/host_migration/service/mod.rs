@@ -33,7 +33,7 @@ use crate::setup::settings::DEFAULT_DATA_DIR;
 /// Holds the path by which etcd has opened its data, so that the rollback can refuse a directory in which
 /// etcd would not look.
 pub(super) const ORIGIN_FILE: &str = "/etc/kelson/etcd-data-dir";
-/// Holds the name of etcd's unit. `machine.sh` blocks that unit on a machine that joins later.
+/// Holds the name of etcd's unit. `systemd.sh` blocks that unit on a machine that joins later.
 pub(super) const UNIT_FILE: &str = "/etc/kelson/etcd-unit";
 /// Lists the files that etcd opens apart from its data, as lines of `r PATH` and `w PATH`, so that the
 /// rollback can check them.

@@ -5,11 +5,12 @@
 //! revocations and serial numbers are only added. Every file that is replaced is kept in `.pulled/N`.
 //!
 //! `roster.rs` finds the members, `member.rs` merges the files of one, `trust.rs` merges the CAs and the
-//! revocations, and `workstation.rs` writes `cluster.env` and the client certificate that the commands use.
+//! revocations, `static_pods.rs` completes the settings of kubeadm's nodes, and `workstation.rs` writes `cluster.env` and the client certificate that the commands use.
 
 mod member;
 mod roster;
 mod source;
+mod static_pods;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -86,6 +87,7 @@ pub(crate) fn plan(
             }
         }
     }
+    static_pods::plan(directory, &roster, machines)?;
     trust::plan_authorities(directory, machines, &backup, &mut notes)?;
     for name in members_without_files {
         let is_replica = listing.is_some_and(|listing| listing.replicas.contains(name));

@@ -33,6 +33,18 @@ pub(crate) struct Login {
     pub user: Option<String>,
 }
 
+impl Login {
+    /// Takes a node's `bundle` and `key_pair`, unless there are others. The shell may still have the variables
+    /// of an expired certificate.
+    pub(crate) fn fall_back_on(&mut self, bundle: Option<Vec<u8>>, key_pair: Option<(Vec<u8>, Vec<u8>)>) {
+        let is_valid = |(chain, _): &(Vec<u8>, Vec<u8>)| {
+            Certificate::first_in(chain).is_some_and(|leaf| !leaf.has_expired())
+        };
+        self.bundle = self.bundle.take().or(bundle);
+        self.key_pair = self.key_pair.take().filter(is_valid).or(key_pair);
+    }
+}
+
 /// Plans the workstation's files for the members that the directory is to have. `addresses` are those at
 /// which ssh has reached their machines.
 pub(super) fn plan(
@@ -77,7 +89,9 @@ pub(super) fn plan(
     {
         plan_bundle(directory, &model, &variables, login, notes)?;
         plan_certificate(directory, &variables, login, backup, notes)?;
-        notes.extend(missing_ca_keys(directory)?);
+        if !variables.contains_key(settings::STATIC_POD) {
+            notes.extend(missing_ca_keys(directory)?);
+        }
     }
     if let Some(archive) = Archive::of_member(&variables, &settings::read_files(directory, &model)?) {
         archive.plan_exports(directory)?;

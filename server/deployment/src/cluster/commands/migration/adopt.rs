@@ -1,14 +1,16 @@
 //! `kelson cluster adopt`: moves a running etcd cluster to Kelson, and writes its directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 
-use super::{CERTIFICATES, MACHINES, MigrationInputs, is_stacked, kubeadm_advice, open, parse_image};
+use super::additions::Additions;
+use super::{CERTIFICATES, MACHINES, MigrationInputs, is_stacked, kubeadm, open, parse_image};
+use crate::cluster::commands::settings::SET;
 use crate::cluster::commands::shared::{CONSENT, LOGIN};
-use crate::cluster::desired::Layout;
+use crate::cluster::desired::{DesiredMember, Layout};
 use crate::cluster::migration::checks::{self, Report};
 use crate::cluster::migration::decide::Step;
 use crate::cluster::migration::fleet::Fleet;
@@ -23,7 +25,7 @@ use crate::setup::names::MemberAddress;
 use crate::setup::pull::{self, Installation, Listing};
 use crate::setup::secrets::{CLUSTER_ID_FILE, new_token};
 use crate::setup::settings::{ETCD_UNIT_FILE, ETCD_USER_FILE, Unit};
-use crate::setup::trust_log;
+use crate::setup::{archive, trust_log};
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::command::{Command, Takes};
 use kelson_commands::common::flag::Flag;
@@ -45,6 +47,8 @@ pub(crate) const COMMAND: Command = Command {
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
         Flag::value("image", "", "Kelson's image, for static pods."),
+        archive::FLAG,
+        SET.help("NAME=VALUE: start Kelson with this variable in each member's kelson.env. The flag can be repeated."),
         Flag::switch("in-place", "false", "Keep etcd's user and paths even with Debian's etcd package. Purging that package deletes them."),
     ], MACHINES, &CERTIFICATES, &LOGIN, CONSENT],
     run,
@@ -59,19 +63,20 @@ const SPARE_BYTES: u64 = 256 * MIB;
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut inputs = MigrationInputs::read(arguments, Server::Kelson)?;
     let image = arguments.typed("image", parse_image)?;
+    let additions = Additions::read(arguments)?;
     let follows_members = false;
     let (mut fleet, machines_mark) = inputs.connect(follows_members)?;
     if !fleet
         .world()
         .is_ready_to_migrate(inputs.unfinished_migration().is_some())
     {
-        match resume(&inputs, fleet, image.as_deref())? {
+        match resume(&inputs, fleet, image.as_deref(), &additions)? {
             Some(returned) => fleet = returned,
             None => return Ok(()),
         }
         inputs.record = None;
     }
-    begin(&inputs, fleet, machines_mark, image)
+    begin(&inputs, fleet, machines_mark, image, &additions)
 }
 
 /// Continues an interrupted migration or rollback. Returns the machines if that has led back to etcd, so that
@@ -80,6 +85,7 @@ fn resume(
     inputs: &MigrationInputs,
     mut fleet: Fleet,
     image: Option<&str>,
+    additions: &Additions,
 ) -> Result<Option<Fleet>, CommandError> {
     let world = fleet.world();
     let has_record = inputs.unfinished_migration().is_some();
@@ -92,7 +98,14 @@ fn resume(
     if is_complete {
         lines.push("The cluster already runs Kelson.".to_owned());
         lines.push("To migrate another etcd on these hosts, name its unit with --unit.".to_owned());
-        lines.extend(directory_advice(inputs, &fleet));
+        if !additions.is_empty() {
+            let directory = &inputs.quoted_root;
+            lines.push(format!(
+                "This run has changed no setting. For that, use 'kelson init {directory} --archive-url URL' and \
+                 'kelson cluster apply {directory} --set NAME=VALUE'."
+            ));
+        }
+        lines.push(directory_advice(inputs));
         return lines.iter().try_for_each(|line| tell(line)).map(|()| None);
     }
     // Such a run could only fail, and its record would then keep `recover` from working.
@@ -124,7 +137,7 @@ fn resume(
             tell("")?;
             Ok(Some(migration.fleet))
         }
-        ending => finish(inputs, &migration, ending, image).map(|()| None),
+        ending => finish(inputs, &migration, ending, image, additions).map(|()| None),
     }
 }
 
@@ -134,6 +147,7 @@ fn begin(
     mut fleet: Fleet,
     machines_mark: Option<Vec<u8>>,
     image: Option<String>,
+    additions: &Additions,
 ) -> Result<(), CommandError> {
     if inputs.has_directory
         && inputs.unfinished_migration().is_none()
@@ -153,11 +167,15 @@ fn begin(
         (false, Some(_)) => report
             .findings
             .problem("--image is only for static pods, but systemd runs these members."),
-        (true, Some(image)) if !image.contains("/etcd:") => report
+        (true, Some(image)) => report.findings.warnings.extend(kubeadm::warning(image)),
+        (false, None) => {}
+    }
+    if !additions.is_empty() {
+        let mut surveys = report.surveys.values();
+        report
             .findings
-            .warnings
-            .push("kubeadm can keep only an image that is named REPOSITORY/etcd:TAG.".to_owned()),
-        _ => {}
+            .problems
+            .extend(surveys.find_map(|survey| survey.settings_obstacle.clone()));
     }
     let mark = match machines_mark.or(inputs.cluster_mark.clone()) {
         Some(mark) => String::from_utf8_lossy(&mark).into_owned(),
@@ -169,28 +187,45 @@ fn begin(
         has_shadow: has_shadows(&fleet, &mut report),
     };
     let mut directory = open(&inputs.root)?;
-    if report.findings.problems.is_empty()
-        && let Err(cause) = plan_directory(&mut directory, inputs, &mut fleet, &report, &preparation)
-    {
-        report.findings.problem(format!(
-            "Cannot write a cluster directory for this cluster: {cause:#}."
-        ));
+    let mut members = BTreeMap::new();
+    if report.findings.problems.is_empty() {
+        let planned = plan_directory(&mut directory, inputs, &mut fleet, &report, &preparation)
+            .and_then(|names| members_with(additions, &mut directory, &names));
+        match planned {
+            Ok(planned) => members = planned,
+            Err(cause) => report.findings.problem(format!(
+                "Cannot write a cluster directory for this cluster: {cause:#}."
+            )),
+        }
+        report
+            .findings
+            .problems
+            .extend(additions.problems(&mut fleet, &members));
     }
     let snapshot = snapshot_path(inputs);
     let mut lines = checks::states(&fleet);
     if report.findings.problems.is_empty() {
         lines.extend(describe(inputs, &fleet, &mut report, &preparation, &snapshot));
+        lines.extend(
+            members
+                .values()
+                .take(1)
+                .flat_map(|member| additions.describe(member)),
+        );
     }
     if !inputs.agree(&lines, &report.findings)? {
         return Ok(());
     }
     fleet.lock()?;
+    // The agent writes the settings of a member under systemd, so that needs only the additions.
+    members.retain(|_, member| member.is_static_pod() || !additions.is_empty());
     let no_record = None;
     let mut migration = inputs.migration(fleet, Server::Kelson, no_record);
     migration.beginning = Some(Beginning {
         directory: Some(directory),
         snapshot,
         preparation,
+        members,
         settings: report
             .surveys
             .into_iter()
@@ -198,7 +233,7 @@ fn begin(
             .collect(),
     });
     let ending = migration.carry_out()?;
-    finish(inputs, &migration, ending, image.as_deref())
+    finish(inputs, &migration, ending, image.as_deref(), additions)
 }
 
 /// Whether the data is large enough for shadows, and every machine has the space for one.
@@ -217,15 +252,39 @@ fn has_shadows(fleet: &Fleet, report: &mut Report) -> bool {
     bytes > SHADOW_THRESHOLD_BYTES && has_space
 }
 
-/// Plans the directory that `kelson cluster pull` would write after the migration.
+/// Plans `additions` in `directory`, and returns the members `names` with them.
+fn members_with(
+    additions: &Additions,
+    directory: &mut Directory,
+    names: &BTreeMap<usize, String>,
+) -> anyhow::Result<BTreeMap<usize, DesiredMember>> {
+    additions.plan(directory)?;
+    let layout = Layout::read(directory, Layout::locations(directory)?)?;
+    let member = |name: &String| layout.members.iter().find(|member| member.name == *name).cloned();
+    Ok(names
+        .iter()
+        .filter_map(|(index, name)| Some((*index, member(name)?)))
+        .collect())
+}
+
+/// Plans the directory that `kelson cluster pull` would write after the migration. Returns the name of each
+/// machine's member, by the machine's index.
 fn plan_directory(
     directory: &mut Directory,
     inputs: &MigrationInputs,
     fleet: &mut Fleet,
     report: &Report,
     preparation: &Preparation,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<BTreeMap<usize, String>> {
     let has_static_pods = fleet.has_static_pods();
+    let own_login = &inputs.access.options.login;
+    let mut login = pull::Login {
+        ssh_user: Some(inputs.access.ssh_user.clone()),
+        bundle: own_login.bundle.clone(),
+        key_pair: own_login.key_pair.clone(),
+        user: own_login.password.as_ref().map(|(name, _)| name.clone()),
+    };
+    let mut names = BTreeMap::new();
     let mut installations = Vec::new();
     let mut listing = Listing {
         is_current: true,
@@ -242,6 +301,13 @@ fn plan_directory(
                 "ETCD_SHADOW_DIR".to_owned(),
                 format!("{data_dir}/{BESIDE_MEMBER}"),
             );
+        }
+        // The settings of a static pod stay in its manifest.
+        let mut unit = Unit::default();
+        if has_static_pods {
+            unit = Unit::of_static_pod(Vec::new(), std::mem::take(&mut settings));
+            let own = site.agent()?.remote.kubeadm_login()?;
+            login.fall_back_on(own.bundle, own.key_pair);
         }
         // An earlier time under Kelson may have left a log.
         let mut files = site.agent()?.remote.own_files(&[trust_log::FILE.to_owned()])?;
@@ -264,7 +330,7 @@ fn plan_directory(
             .ok()
             .and_then(|state| state.data)
             .map(|data| format!("{:x}", data.cluster_id));
-        let installation = Installation::new(site.address.clone(), cluster_id, files, &Unit::default());
+        let installation = Installation::new(site.address.clone(), cluster_id, files, &unit);
         // The name becomes that of a subdirectory.
         MemberAddress::parse(&format!("{}=localhost", installation.name()))?;
         if listing
@@ -277,21 +343,11 @@ fn plan_directory(
         listing
             .members
             .extend([(installation.name().to_owned(), installation.peer_url())]);
+        names.insert(*index, installation.name().to_owned());
         installations.push(installation);
     }
-    let own_login = &inputs.access.options.login;
-    let login = pull::Login {
-        ssh_user: Some(inputs.access.ssh_user.clone()),
-        bundle: own_login.bundle.clone(),
-        key_pair: own_login.key_pair.clone(),
-        user: own_login.password.as_ref().map(|(name, _)| name.clone()),
-    };
     pull::plan(directory, &installations, Some(&listing), &login)?;
-    // Only `leave` uses the directory of static pods, and reads no settings from it.
-    if !has_static_pods {
-        Layout::read(directory, Layout::locations(directory)?)?;
-    }
-    Ok(())
+    Ok(names)
 }
 
 /// Returns a path in the directory at which no earlier move has left its snapshot.
@@ -370,6 +426,7 @@ fn finish(
     migration: &Migration,
     ending: Ending,
     image: Option<&str>,
+    additions: &Additions,
 ) -> Result<(), CommandError> {
     let has_migrated = matches!(ending, Ending::Serves(_)) && migration.memory.goal == Server::Kelson;
     if has_migrated && migration.memory.has_tried(Step::Compare) {
@@ -383,11 +440,9 @@ fn finish(
     }
     let result = inputs.conclude(migration, ending, Server::Kelson);
     if has_migrated {
-        let mut lines = directory_advice(inputs, &migration.fleet)
-            .into_iter()
-            .collect::<Vec<_>>();
+        let mut lines = vec![directory_advice(inputs)];
         if migration.fleet.has_static_pods() {
-            lines.extend(kubeadm_advice(
+            lines.extend(kubeadm::advice(
                 image.unwrap_or_default(),
                 is_stacked(&migration.fleet),
             ));
@@ -398,22 +453,27 @@ fn finish(
         ));
         lines.iter().try_for_each(|line| tell(line))?;
     }
-    result
+    result?;
+    Ok(additions.verify(inputs).map_err(|cause| {
+        anyhow!(
+            "the migration is complete, but {cause:#}. Correct the cause, and run 'kelson cluster apply {}'",
+            inputs.quoted_root
+        )
+    })?)
 }
 
 /// Returns what the operator should do about the directory of a cluster that runs Kelson.
-fn directory_advice(inputs: &MigrationInputs, fleet: &Fleet) -> Option<String> {
+fn directory_advice(inputs: &MigrationInputs) -> String {
     let directory = &inputs.quoted_root;
     match inputs.root.is_dir() {
-        true => Some(format!(
-            "Copy {directory} to a safe place. It contains the snapshot, and the credentials that you passed.{}",
+        true => format!(
+            "Copy {directory} to a safe place. It contains the snapshot, and credentials for all of the data.{}",
             lacking_files(&inputs.root).unwrap_or_default()
-        )),
-        false if fleet.has_static_pods() => None,
-        false => Some(format!(
+        ),
+        false => format!(
             "To write the cluster directory, run 'kelson cluster pull {directory} {}'.",
             inputs.addresses[0]
-        )),
+        ),
     }
 }
 

@@ -1,6 +1,8 @@
 //! `kelson cluster adopt` and `leave`, and what both read from their command lines and say at their ends.
 
+mod additions;
 pub(super) mod adopt;
+mod kubeadm;
 pub(super) mod leave;
 
 use std::path::{Path, PathBuf};
@@ -14,6 +16,7 @@ use crate::cluster::desired::record::{MigrationRecord, Record};
 use crate::cluster::migration::api_servers;
 use crate::cluster::migration::fleet::{Access, Fleet, MACHINES_MAX};
 use crate::cluster::migration::run::{Ending, Migration};
+use crate::cluster::observe::may_show;
 use crate::cluster::run::{Consent, ask, tell};
 use crate::host_migration::is_name_for_etcd;
 use crate::host_migration::protocol::{Findings, Login, Options, Server};
@@ -249,15 +252,11 @@ impl MigrationInputs {
                         continue;
                     };
                     let remedy = match (server, state.in_charge) {
-                        (Server::Kelson, _) if !migration.fleet.has_static_pods() => {
+                        (Server::Kelson, _) => {
                             format!(
                                 "If it does not recover, run 'kelson cluster replace {directory} {}'",
                                 world.machines[machine].name
                             )
-                        }
-                        (Server::Kelson, _) => {
-                            "If it does not recover, replace it; see docs/recovery/replace-member.md"
-                                .to_owned()
                         }
                         (Server::Etcd, Some(Server::Etcd)) => {
                             "Correct the cause, and start etcd there".to_owned()
@@ -322,12 +321,25 @@ fn command_line(arguments: &Arguments, goal: Server) -> String {
         if is_adoption { "adopt" } else { "leave" }
     )];
     words.extend(arguments.operands.iter().map(|operand| shell_word(operand)));
-    for name in ["image", "ssh-user", "unit", "binary", "cacert", "cert", "key"] {
+    let own_flags: &[&str] = if is_adoption { &["archive-url"] } else { &[] };
+    for name in ["image", "ssh-user", "unit", "binary", "cacert", "cert", "key"]
+        .iter()
+        .chain(own_flags)
+    {
         words.extend(
             arguments
                 .given(name)
                 .map(|value| format!("--{name} {}", shell_word(value))),
         );
+    }
+    for assignment in is_adoption
+        .then(|| arguments.all_given("set"))
+        .into_iter()
+        .flatten()
+    {
+        let (name, value) = assignment.split_once('=').unwrap_or_default();
+        let value = if may_show(name, value) { value } else { "VALUE" };
+        words.push(format!("--set {}", shell_word(&format!("{name}={value}"))));
     }
     let user = arguments.given("user").and_then(|user| user.split(':').next());
     words.extend(user.map(|name| format!("--user {}", shell_word(name))));
@@ -381,25 +393,4 @@ fn parse_image(text: &str) -> Result<String, &'static str> {
 /// Whether a member shares its node with kube-apiserver. Otherwise kubeadm calls the store external.
 fn is_stacked(fleet: &Fleet) -> bool {
     fleet.states().any(|state| state.api_server.is_local())
-}
-
-/// Returns the lines that tell kubeadm to keep `image`, which ends with `/etcd` and a tag.
-fn kubeadm_advice(image: &str, is_stacked: bool) -> Vec<String> {
-    if !is_stacked {
-        return vec![
-            "These hosts run no kube-apiserver, so the store is external, and the cluster's kubeadm-config needs no change.".to_owned(),
-            "If you generate their manifests again, use Kelson's image; see docs/kubernetes.md#kubeadm.".to_owned(),
-        ];
-    }
-    let mut lines = vec![
-        "Once kube-apiserver is back, run 'kubectl -n kube-system edit configmap kubeadm-config'.".to_owned(),
-        "Unless the ClusterConfiguration has etcd.external, set these in it:".to_owned(),
-    ];
-    let (repository, tag) = image.rsplit_once("/etcd:").unwrap_or(("REPOSITORY", "TAG"));
-    lines.extend(["  etcd:", "    local:"].map(str::to_owned));
-    lines.extend([
-        format!("      imageRepository: {repository}"),
-        format!("      imageTag: {tag}"),
-    ]);
-    lines
 }

@@ -13,14 +13,13 @@ use std::path::Path;
 use anyhow::Context;
 
 use self::survey::Survey;
-use super::shared::{self, CONSENT, LOGIN};
-use crate::cluster::act::Cluster;
-use crate::cluster::deployments::{self, Claims};
+use super::shared::{self, BINARY, CONSENT, LOGIN};
+use crate::cluster::deployments;
 use crate::cluster::desired::binary::{Binary, Recipients};
-use crate::cluster::desired::{Credentials, Layout, Scope, checked_address};
+use crate::cluster::desired::checked_address;
 use crate::cluster::forecast::Forecast;
 use crate::cluster::run::{Consent, ask, tell};
-use crate::cluster::world::{Intent, Suffrage, World};
+use crate::cluster::world::{Suffrage, World};
 use crate::cluster::{notices, plan};
 use crate::setup::cluster_env::{self, ClusterEnv};
 use crate::setup::digest::sha256_hex;
@@ -50,6 +49,7 @@ pub(super) const COMMAND: Command = Command {
     flags: &[&[
         Flag::value("ssh-user", "", "The SSH user; by default the SSH_USER of the cluster directory, or else \
              root. A user other than root needs sudo without a password."),
+        BINARY.help("The kelson binary that examines a static pod on its node; by default the running one."),
     ], &Flag::with_variables(ETCDCTL, [
         Flag::value("cacert", "", "CA bundle that verifies the members, for a directory that has none."),
         Flag::value("cert", "", "Client certificate of the root user, which is copied if the cluster directory has no valid one."),
@@ -73,9 +73,13 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
                 "a new directory needs the address of a host, as in: kelson cluster pull my-cluster 10.0.0.1",
             ));
         }
-        Survey::of(&directory, &addresses, ssh_user.as_deref())?
+        let binary = Binary::new(arguments.path(BINARY.name), Recipients::WithoutBinary)?;
+        Survey::of(&directory, &addresses, ssh_user.as_deref(), binary)?
     };
-    let login = read_login(arguments, root, ssh_user)?;
+    let mut login = read_login(arguments, root, ssh_user)?;
+    if let Some(own) = survey.kubeadm_login() {
+        login.fall_back_on(own.bundle, own.key_pair);
+    }
 
     // The first plan gives the certificates with which the members are asked for their list.
     let mut directory = open(root)?;
@@ -160,19 +164,8 @@ fn read_login(arguments: &Arguments, root: &Path, ssh_user: Option<String>) -> R
 
 /// Observes the cluster as the other commands will with the planned `directory`.
 fn observe(arguments: &Arguments, directory: &Directory, survey: &Survey) -> anyhow::Result<World> {
-    let layout = Layout::read(directory, Layout::locations(directory)?)?;
-    let credentials = Credentials::read(directory, &layout, shared::login(arguments, directory)?)?;
-    let tasks = vec![(Intent::Skip, Scope::Nothing); layout.members.len()];
-    let binary = Binary::new(None, Recipients::WithoutBinary)?;
-    let mut cluster = Cluster::connect(
-        directory.root().to_owned(),
-        layout,
-        tasks,
-        credentials,
-        binary,
-        Default::default(),
-        Claims::default(),
-    )?;
+    let login = shared::login(arguments, directory)?;
+    let mut cluster = shared::observe(directory, login, arguments.path(BINARY.name))?;
     // The machines may not have the directory's id yet, and the survey has found out whose they are.
     let unmarked_addresses = survey.unmarked_addresses();
     for site in &mut cluster.sites {

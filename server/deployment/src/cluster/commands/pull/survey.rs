@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{anyhow, bail};
 
+use crate::cluster::desired::binary::Binary;
 use crate::cluster::desired::checked_address;
 use crate::cluster::remote::machine::{Remote, open_all};
 use crate::cluster::world::Data;
+use crate::host_migration::protocol::Login;
 use crate::setup::cluster_env::{self, ClusterEnv};
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::CLUSTER_TOKEN;
@@ -23,11 +25,14 @@ const MACHINES_MAX: usize = 128;
 struct Found {
     installation: Installation,
     remote: Remote,
+    is_static_pod: bool,
 }
 
 /// The machines that have been tried so far.
 pub(super) struct Survey {
     ssh_user: String,
+    /// What a node needs to examine its static pod.
+    binary: Binary,
     /// The machines of the cluster.
     own: Vec<Found>,
     /// Why each other address gives nothing.
@@ -42,6 +47,7 @@ impl Survey {
         directory: &Directory,
         addresses: &[String],
         ssh_user: Option<&str>,
+        binary: Binary,
     ) -> anyhow::Result<Self> {
         let known = if directory.has(cluster_env::FILE) {
             Some(ClusterEnv::read(directory)?)
@@ -54,6 +60,7 @@ impl Survey {
         check_login(ssh_user)?;
         let mut survey = Self {
             ssh_user: ssh_user.to_owned(),
+            binary,
             own: Vec::new(),
             failures: BTreeMap::new(),
             id: None,
@@ -131,6 +138,18 @@ impl Survey {
         installations
     }
 
+    /// Returns the credentials of the first of kubeadm's nodes that has some.
+    pub(super) fn kubeadm_login(&mut self) -> Option<Login> {
+        let mut nodes = self.own.iter_mut().filter(|found| found.is_static_pod);
+        nodes.find_map(|found| {
+            found
+                .remote
+                .kubeadm_login()
+                .ok()
+                .filter(|login| login.key_pair.is_some())
+        })
+    }
+
     /// Returns a sentence for each address that gives nothing.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         self.failures
@@ -154,7 +173,10 @@ impl Survey {
         let Some(id) = &self.id else {
             return Ok(());
         };
-        for Found { installation, remote } in &mut self.own {
+        for Found {
+            installation, remote, ..
+        } in &mut self.own
+        {
             let result = remote.leave_id(String::from_utf8_lossy(id).trim_end());
             result.map_err(|cause| anyhow!("{}: {cause:#}. Run the command again", installation.address))?;
         }
@@ -175,7 +197,9 @@ impl Survey {
             .into_iter()
             .filter(|address| tried.insert(address.clone()))
             .collect();
-        let results = open_all(&addresses, |address| read_machine(&self.ssh_user, address));
+        let results = open_all(&addresses, |address| {
+            read_machine(&self.ssh_user, address, &self.binary)
+        });
         let mut found = Vec::new();
         for (address, result) in addresses.into_iter().zip(results) {
             match result {
@@ -262,11 +286,19 @@ fn is_same_cluster(own: &Installation, other: &Installation) -> bool {
 }
 
 /// Reads the machine at `address`. The text of an error follows that address in a sentence.
-fn read_machine(ssh_user: &str, address: &str) -> anyhow::Result<Found> {
+fn read_machine(ssh_user: &str, address: &str, binary: &Binary) -> anyhow::Result<Found> {
     let unreachable = |cause: anyhow::Error| anyhow!("is unreachable over SSH: {cause:#}");
     let no_tunnels = None;
     let mut remote = Remote::open(ssh_user, address, no_tunnels).map_err(unreachable)?;
-    let facts = remote.own_facts().map_err(unreachable)?;
+    let mut facts = remote.own_facts().map_err(unreachable)?;
+    let is_static_pod = facts.was_static_pod || facts.has_kelsons_pod;
+    if is_static_pod {
+        remote.use_static_pod(binary).map_err(unreachable)?;
+        facts = remote.own_facts().map_err(unreachable)?;
+        if facts.is_etcds {
+            bail!("runs etcd in its static pod");
+        }
+    }
     if facts.ignores_settings {
         bail!(
             "has a unit that does not read /etc/kelson/kelson.env. Add that file as an EnvironmentFile= with 'systemctl edit kelson'"
@@ -295,7 +327,9 @@ fn read_machine(ssh_user: &str, address: &str) -> anyhow::Result<Found> {
     let mut files = remote
         .own_files(&paths.into_iter().collect::<Vec<_>>())
         .map_err(unreachable)?;
-    if !files.contains_key(settings::ETCD_UNIT_FILE)
+    if is_static_pod {
+        files.entry(MEMBER_SETTINGS.to_owned()).or_default();
+    } else if !files.contains_key(settings::ETCD_UNIT_FILE)
         && let Some(unit) = remote.blocked_unit().map_err(unreachable)?
     {
         files.insert(settings::ETCD_UNIT_FILE.to_owned(), format!("{unit}\n").into());
@@ -308,5 +342,9 @@ fn read_machine(ssh_user: &str, address: &str) -> anyhow::Result<Found> {
     // The name becomes that of a subdirectory.
     MemberAddress::parse(&format!("{}=localhost", installation.name()))
         .map_err(|cause| anyhow!("has a member with an {cause:#}"))?;
-    Ok(Found { installation, remote })
+    Ok(Found {
+        installation,
+        remote,
+        is_static_pod,
+    })
 }

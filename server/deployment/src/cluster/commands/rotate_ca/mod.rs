@@ -40,6 +40,10 @@ pub(super) const COMMAND: Command = Command {
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let consent = shared::consent(arguments)?;
     let is_forced = arguments.is_set("force")?;
+    shared::leave_to_kubeadm(
+        &shared::open(arguments)?,
+        "It owns their certificates, which 'kubeadm certs renew' renews on each node",
+    )?;
     let (mut directory, unfinished_rotation) = open(arguments, consent)?;
     let locations = Layout::locations(&directory)?;
     let mut cluster = shared::connect(arguments, &mut directory, locations, |_| {

@@ -6,6 +6,7 @@ mod colleagues;
 mod example;
 mod model;
 mod operator;
+mod static_pods;
 
 use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE};
 use rand::rngs::StdRng;

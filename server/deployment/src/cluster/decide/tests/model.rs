@@ -1,13 +1,30 @@
 //! [`Model`]: machines and members as they really are, of which `decide` sees only what a run could observe.
 
 use crate::cluster::world::{
-    Condition, Data, Entry, Fallback, HostState, Identity, Intent, Machine, Reach, Role, RunState, Suffrage,
-    View, World,
+    ApiServer, Condition, Data, Entry, Fallback, HostState, Identity, Intent, Machine, Reach, Role, RunState,
+    Suffrage, View, World,
 };
 use crate::setup::trust_log::{Change, Log};
 
 /// The version of the settings with which every member exits.
 pub(super) const BAD_VERSION: u32 = 666;
+
+/// How many ticks a kube-apiserver needs to become ready once its member serves.
+const API_SERVER_TICKS: u32 = 3;
+/// After how many such ticks it counts as down.
+const API_SERVER_TICKS_MAX: u32 = 8;
+
+/// The kube-apiserver beside a member in a static pod.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ControlPlane {
+    /// The history that it has cached, while it runs.
+    pub cache: Option<usize>,
+    /// The ticks for which its member has served since that member's start.
+    pub ticks: u32,
+    /// Whether it never recovers from a restart of its member.
+    pub is_fragile: bool,
+    pub is_broken: bool,
+}
 
 /// What is wrong with a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,6 +84,8 @@ pub(super) struct Computer {
     pub disk: Option<Disk>,
     /// The ticks since it has last served or started.
     pub idle_ticks: u32,
+    /// `None` under systemd.
+    pub control_plane: Option<ControlPlane>,
 }
 
 /// One cluster. A restore and a forced start each begin another.
@@ -115,6 +134,7 @@ impl Model {
             is_enabled: false,
             disk: None,
             idle_ticks: 0,
+            control_plane: None,
         };
         Self {
             computers: roles.iter().chain(&[Role::Voter]).enumerate().map(bare).collect(),
@@ -259,9 +279,27 @@ impl Model {
         }
         for machine in 0..self.computers.len() {
             let is_well = self.serves(machine) && self.computers[machine].fault != Fault::Mute;
+            let served = self
+                .membership(machine)
+                .filter(|_| self.serves(machine))
+                .map(|(history, _)| history);
             let computer = &mut self.computers[machine];
             computer.idle_ticks = if is_well { 0 } else { computer.idle_ticks + 1 };
+            if let (Some(plane), Some(history)) = (&mut computer.control_plane, served) {
+                plane.ticks += 1;
+                let cache = *plane.cache.get_or_insert(history);
+                assert_eq!(
+                    cache, history,
+                    "the control plane of m{machine} has a cache of replaced data"
+                );
+            }
         }
+    }
+
+    /// Whether the kube-apiserver of `machine` is ready.
+    pub(super) fn has_api(&self, machine: usize) -> bool {
+        let plane = self.computers[machine].control_plane;
+        self.serves(machine) && plane.is_some_and(|plane| plane.ticks >= API_SERVER_TICKS && !plane.is_broken)
     }
 
     /// An empty member takes an id that has never served, or exits.
@@ -424,6 +462,7 @@ impl Model {
         };
         World {
             directory: "DIR".to_owned(),
+            has_static_pods: self.computers[0].control_plane.is_some(),
             lacks_bootstrap_record: self.wanted.bootstraps,
             undone_change: self.undone_change(intents),
             removed_members: self.trust_log.removed_members(),
@@ -477,6 +516,14 @@ impl Model {
                     is_connected: false,
                 })
                 .collect(),
+            api_server: match computer
+                .control_plane
+                .filter(|_| computer.running.is_some() && !self.has_api(machine))
+            {
+                None => ApiServer::Unquestioned,
+                Some(plane) if plane.ticks < API_SERVER_TICKS_MAX => ApiServer::Starting,
+                Some(_) => ApiServer::Down,
+            },
             needs_upload: !computer.has_binary,
             outdated: (computer.installed != Some(self.target(machine))
                 || !self.undelivered_lines(machine).is_empty())

@@ -446,6 +446,9 @@ impl Operator {
                 );
                 let computer = &mut self.model.computers[machine];
                 computer.is_enabled = false;
+                if let Some(plane) = &mut computer.control_plane {
+                    plane.cache = None;
+                }
                 computer.fault = if computer.fault == Fault::Frozen {
                     Fault::None
                 } else {
@@ -558,6 +561,9 @@ impl Operator {
         );
         (computer.running, computer.is_enabled, computer.idle_ticks) =
             (Some(computer.installed.unwrap()), true, 0);
+        if let Some(plane) = &mut computer.control_plane {
+            (plane.ticks, plane.is_broken) = (0, plane.is_fragile);
+        }
         computer.fault = if computer.fault == Fault::Frozen {
             Fault::None
         } else {

@@ -1,0 +1,162 @@
+//! [`Additions`]: the archive and the settings that `adopt` gives the members, so that they cost no second
+//! restart.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+
+use super::MigrationInputs;
+use crate::cluster::commands::settings::{SET, parse_setting};
+use crate::cluster::commands::shared;
+use crate::cluster::desired::DesiredMember;
+use crate::cluster::desired::destinations::Destinations;
+use crate::cluster::migration::fleet::Fleet;
+use crate::cluster::observe::{Probation, reverting_flag};
+use crate::cluster::remote::pause;
+use crate::cluster::world::{Backups, reads_pod_settings};
+use crate::setup::archive::Archive;
+use crate::setup::backup_key::ARCHIVE_KEY;
+use crate::setup::directory::Directory;
+use crate::setup::trust_log::{self, Change};
+use crate::setup::{environment, static_pod, syntax_error};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::output::CommandError;
+
+/// How long the members may take to show that their backups work.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// `--archive-url` and `--set`.
+pub(super) struct Additions {
+    archive: Option<Archive>,
+    assignments: Vec<(String, String)>,
+}
+
+impl Additions {
+    pub(super) fn read(arguments: &Arguments) -> Result<Self, CommandError> {
+        let mut assignments = Vec::new();
+        for assignment in arguments.all_given(SET.name) {
+            let (name, value) = parse_setting(assignment)?;
+            if static_pod::locates_member(name) {
+                return Err(CommandError::Syntax(format!(
+                    "Kelson must start with etcd's name, directories, URLs and certificates, so --set cannot change {name}"
+                )));
+            }
+            assignments.push((name.to_owned(), value.to_owned()));
+        }
+        Ok(Self {
+            archive: Archive::of(arguments).map_err(syntax_error)?,
+            assignments,
+        })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.archive.is_none() && self.assignments.is_empty()
+    }
+
+    /// Plans the additions in `directory`.
+    pub(super) fn plan(&self, directory: &mut Directory) -> anyhow::Result<()> {
+        if let Some(archive) = &self.archive {
+            archive.plan(directory)?;
+        }
+        for (variable, value) in &self.assignments {
+            for member in directory.members()? {
+                environment::set(directory, &member, variable, value)?;
+            }
+            trust_log::record(directory, Change::Set { variable })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the lines of the plan. `member` is one of those that get the additions.
+    pub(super) fn describe(&self, member: &DesiredMember) -> Vec<String> {
+        let flags = self
+            .assignments
+            .iter()
+            .map(|(name, _)| reverting_flag(member, name));
+        let flags = flags.collect::<Vec<_>>().join(" ");
+        let mut lines = Vec::from_iter((!flags.is_empty()).then(|| format!("Kelson starts with {flags}.")));
+        if let Some(archive) = &self.archive {
+            lines.push(format!(
+                "Kelson starts with continuous backup. Without {ARCHIVE_KEY} in the cluster directory, no backup can be restored."
+            ));
+            lines.extend(archive.note().lines().map(str::to_owned));
+        }
+        lines
+    }
+
+    /// Returns why the `members`, by the indexes of their machines, could not use the additions.
+    pub(super) fn problems(
+        &self,
+        fleet: &mut Fleet,
+        members: &BTreeMap<usize, DesiredMember>,
+    ) -> Vec<String> {
+        let mut check = |index: usize, member: &DesiredMember| {
+            let remote = &mut fleet.sites[index].agent()?.remote;
+            if let Some(cause) = remote.check_destinations(member, &Destinations::of(&member.flattened))? {
+                bail!("it could not back up with the new settings: {cause}");
+            }
+            let is_added = |path: &&String| self.assignments.iter().any(|(_, value)| value == *path);
+            for path in member.needed_files.iter().filter(is_added) {
+                if member.file_at(path).is_none() && !remote.has_file(member, path)? {
+                    bail!("its host does not have {path}");
+                }
+            }
+            Ok(())
+        };
+        let members = members.iter().filter(|_| !self.is_empty());
+        members
+            .filter_map(|(index, member)| {
+                Some(format!("{}: {:#}.", member.name, check(*index, member).err()?))
+            })
+            .collect()
+    }
+
+    /// Waits until the migrated members show that they use the additions.
+    pub(super) fn verify(&self, inputs: &MigrationInputs) -> anyhow::Result<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let (directory, access) = (Directory::open(&inputs.root)?, &inputs.access);
+        let login = access.options.login.password.clone();
+        let cluster = shared::observe(&directory, login, Some(access.binary.path.clone()))?;
+        let mut probations: Vec<_> = cluster.sites.iter().map(|_| Probation::default()).collect();
+        for (probation, site) in probations.iter_mut().zip(&cluster.sites) {
+            probation.begin(Destinations::of(&site.wanted.flattened));
+        }
+        let deadline = cluster.now() + PROOF_TIMEOUT;
+        loop {
+            let mut doubt = None;
+            for ((probation, site), report) in
+                probations.iter_mut().zip(&cluster.sites).zip(cluster.reports())
+            {
+                let (name, member) = (&site.wanted.name, &site.wanted);
+                if let Ok(report) = &report {
+                    if member.is_static_pod() && !reads_pod_settings(&report.version) {
+                        bail!(
+                            "the image of {name} has Kelson {}, which ignores --set and --archive-url",
+                            report.version
+                        );
+                    }
+                    probation.observe(cluster.now(), Destinations::of(&member.flattened), report);
+                }
+                match probation.state() {
+                    Backups::Broken(cause) => bail!("{name} {cause}"),
+                    Backups::Unproven => {
+                        doubt = Some(
+                            report
+                                .err()
+                                .unwrap_or_else(|| anyhow!("{name} has made no backup yet")),
+                        );
+                    }
+                    Backups::Unquestioned => {}
+                }
+            }
+            match doubt {
+                None => return Ok(()),
+                Some(doubt) if cluster.now() >= deadline => return Err(doubt),
+                Some(_) => pause(),
+            }
+        }
+    }
+}
