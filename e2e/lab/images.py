@@ -55,6 +55,8 @@ class Image:
     def _write_layer(self, file: IO[bytes]) -> None:
         files = {f"{PROGRAMS}/{name}": source for name, source in self.programs.items()}
         files |= {library[1:]: Path(library) for source in self.programs.values() for library in _libraries(source)}
+        # The loader finds a library outside of its default directories, such as that of a newer GCC, only through this cache.
+        files["etc/ld.so.cache"] = Path("/etc/ld.so.cache")
         parents = {str(parent) for name in [*files, *self.links] for parent in PurePosixPath(name).parents[:-1]}
         with tarfile.open(fileobj=file, mode="w") as layer:
             for name in sorted(parents):
