@@ -145,19 +145,18 @@ def test_a_lost_quorum_is_recovered_and_the_nodes_return(lab):
         operator.switch(writer, operator.adopt, KELSON_IMAGE)
     # A linearizable read shows that the survivor has all acknowledged writes.
     operator.in_directory(f"kelson get key --endpoints https://{survivor.address}:2379")
-    for node in lost:
-        node.power_off()
+    # One node is off, and the other can be reached but runs no container.
+    lost[0].power_off()
+    lost[1].run("systemctl stop kubelet; crictl rmp --all --force; systemctl stop containerd")
     operator.interrupt_and_repeat("kelson cluster recover prod --without m2,m3 --yes", "==> Force")
     assert writer.lost() == set()
 
     for node in lost:
-        # Without data and with kubeadm's flags alone, these two would bootstrap an empty cluster.
-        for path in (node.root / "var/lib/etcd").iterdir():
-            path.rename(node.root / "srv" / path.name)
         node.boot()
     with operator.plane.writer() as later_writer:
-        for node in lost:
-            operator.attempt(f"kelson cluster replace prod {node.name} --yes")
+        # Each command reports the other member, as long as that is missing.
+        operator.fails("kelson cluster replace prod m2 --yes", "m3 is in the cluster directory, but is not a member")
+        operator.run("kelson cluster replace prod m3 --yes")
         operator.serves(later_writer, KELSON_IMAGE)
     assert writer.lost() == set()
     operator.run("kelson cluster apply prod --yes")

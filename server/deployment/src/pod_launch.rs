@@ -2,8 +2,8 @@
 //! elsewhere. `setup/static_pod.rs` has the rules for that file.
 //!
 //! The program executes itself again with those variables, so that the libraries which read the environment
-//! see them too. `kelson cluster` has a member restart in the same way, within its container. A restart by the
-//! kubelet would count as a crash, and each further one would be delayed by 10 s to 5 minutes.
+//! see them too. `kelson cluster` has a member restart in the same way, within its container. A restart by
+//! the kubelet would count as a crash, and each further one would be delayed by 10 s to 5 minutes.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
@@ -91,7 +91,15 @@ impl Launch {
         let context = || format!("cannot use {}", path.display());
         match fs::read_to_string(&path) {
             _ if launch.start.id != 0 => Ok(Some(launch)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Some(launch)),
+            // Outside of a pod, `kelson` beside the certificate may be this program.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                Ok(Some(launch))
+            }
             text => {
                 let variables = env_file::parse(&text.with_context(context)?).with_context(context)?;
                 Err(launch.execute_with(variables)).with_context(context)

@@ -28,6 +28,8 @@ mod open_clients;
 mod open_peers;
 mod openssl;
 mod pki;
+#[cfg(target_os = "linux")]
+mod pod_settings;
 mod portable;
 mod process;
 mod refusals;

@@ -65,7 +65,8 @@ fn replaced_flags(sites: &[&Site]) -> Option<String> {
     })
 }
 
-/// Returns a line if a recovery of static pods cannot restart the kube-apiservers, because they are elsewhere.
+/// Returns a line if a recovery of static pods cannot restart the kube-apiservers, because they are
+/// elsewhere.
 fn remote_api_servers(sites: &[&Site], forecast: &Forecast) -> Option<String> {
     let is_external = |site: &&Site| {
         site.facts

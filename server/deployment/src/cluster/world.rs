@@ -422,7 +422,8 @@ pub(super) enum Step {
     RemoveMember(Entry),
     /// Have the cluster list the machine's member at the machine's peer URLs.
     UpdateMember(usize),
-    /// Stop the service, and keep it from starting at boot. On kubeadm's node, also stop the control plane until the member's next start.
+    /// Stop the service, and keep it from starting at boot. On kubeadm's node, also stop the control plane
+    /// until the member's next start.
     Halt(usize),
     /// Stop and disable the service, and rename the data.
     SetAside(usize),

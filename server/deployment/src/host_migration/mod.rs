@@ -1,7 +1,8 @@
 //! One host's part of the migration from etcd to Kelson, and of its rollback. All of this runs as root on
 //! that host.
 //!
-//! It has two entry points. `kelson-move` calls `script.rs`, and `kelson cluster` calls `agent.rs` over ssh: for `adopt` and `leave`, and to start and stop a static pod.
+//! It has two entry points. `kelson-move` calls `script.rs`, and `kelson cluster` calls `agent.rs` over ssh:
+//! for `adopt` and `leave`, and to start and stop a static pod.
 //!
 //! Every change is safe to repeat, and data is only ever renamed. While the data is on its way, neither
 //! server starts at boot, because a server that finds an empty directory would bootstrap an empty cluster.

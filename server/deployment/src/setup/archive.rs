@@ -256,8 +256,8 @@ impl Archive {
         Ok(changed_names)
     }
 
-    /// Plans the archive's URL and variables, in place of those from an earlier run. Members keep the key that
-    /// they encrypt for.
+    /// Plans the archive's URL and variables, in place of those from an earlier run. Members keep the key
+    /// that they encrypt for.
     pub(crate) fn plan(&self, directory: &mut Directory) -> anyhow::Result<()> {
         let mut files = Vec::new();
         for member in directory.members()? {

@@ -9,8 +9,8 @@
 //! `members.rs` changes which members the directory has, `revocation.rs` revokes a client, `peer_list.rs` a
 //! member, and `rotation/` replaces the CAs. `trust_log.rs` records such changes, `contradictions.rs` checks
 //! the files against that record, and `pull/` merges the files of the machines into the directory.
-//! `settings.rs` reads a member's settings from all of their sources, and `static_pod.rs` has the rules for those of kubeadm's pod. `directory.rs` applies all changes of a
-//! command or none, and never loses a key.
+//! `settings.rs` reads a member's settings from all of their sources, and `static_pod.rs` has the rules for
+//! those of kubeadm's pod. `directory.rs` applies all changes of a command or none, and never loses a key.
 
 pub(crate) mod archive;
 mod authority;

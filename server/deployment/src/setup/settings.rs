@@ -40,7 +40,8 @@ pub(crate) const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";
 /// The contents of a member's files, by their paths below [`CONFIG_DIRECTORY`].
 pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
-/// What a machine's unit, or the manifest of its static pod, adds to `kelson.env`. It has no `Debug`, because it can hold secrets.
+/// What a machine's unit, or the manifest of its static pod, adds to `kelson.env`. It has no `Debug`, because
+/// it can hold secrets.
 #[derive(Clone, Default)]
 pub(crate) struct Unit {
     /// The words after the program in `ExecStart=`, in which no variable is expanded yet.

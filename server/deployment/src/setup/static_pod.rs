@@ -4,8 +4,8 @@
 //! secrets are in a directory beside the member's certificates, which the pod already mounts. The data
 //! directory would not do: `kubeadm upgrade` copies it, and the file must outlast its loss.
 //!
-//! A variable in the file takes precedence over the manifest's flag, because a later kubeadm may add any flag.
-//! The exception is what kubeadm owns: the member's name, directories, URLs and certificates.
+//! A variable in the file takes precedence over the manifest's flag, because a later kubeadm may add any
+//! flag. The exception is what kubeadm owns: the member's name, directories, URLs and certificates.
 
 use std::path::{Path, PathBuf};
 

@@ -193,7 +193,7 @@ async fn random_selections_of_random_histories_are_undone_as_in_the_model() {
                 expected.as_ref().unwrap_or(&before),
                 "{flags}: {output:?}"
             );
-            if let Some((_, inverse)) = output.unwrap_or_default().split_once("to take this back, undo ") {
+            if let Some((_, inverse)) = output.unwrap_or_default().split_once("to revert this, undo ") {
                 inverses.push((prefix.clone(), inverse.to_owned(), before.clone()));
             }
         }

@@ -194,7 +194,10 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
     };
     // Only a member that can lead writes the archive.
     let archive = |report: &Report| {
-        let own = report.members.iter().find(|member| member.id == report.member_id)?;
+        let own = report
+            .members
+            .iter()
+            .find(|member| member.id == report.member_id)?;
         let state = if report.archive.is_some() { "on" } else { "off" };
         (own.is_voter() && !own.is_witness).then(|| state.to_owned())
     };

@@ -74,7 +74,8 @@ pub(super) fn open(arguments: &Arguments) -> anyhow::Result<Directory> {
     Directory::open(directory_operand(arguments))
 }
 
-/// Fails if kubeadm runs the members of `directory`. `advice` says how to do with kubeadm what the command does.
+/// Fails if kubeadm runs the members of `directory`. `advice` says how to do with kubeadm what the command
+/// does.
 pub(super) fn leave_to_kubeadm(directory: &Directory, advice: &str) -> anyhow::Result<()> {
     for member in directory.members()? {
         if settings::Unit::read(directory, &member)?.is_static_pod() {

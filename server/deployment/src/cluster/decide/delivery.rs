@@ -90,9 +90,14 @@ fn end_after_rollback(situation: &Situation<'_>) -> Option<Next> {
         .map(|reachable| reachable.machine.name.as_str())
         .collect();
     Some(Next::Refuse(format!(
-        "{} {failure}. The settings and the binary were rolled back on {}. Correct the change, and run the \
+        "{} {failure}. The settings{} were rolled back on {}. Correct the change, and run the \
          command again",
         broken.machine.name,
+        if situation.world.has_static_pods {
+            ""
+        } else {
+            " and the binary"
+        },
         names.join(", ")
     )))
 }

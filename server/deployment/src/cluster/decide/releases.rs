@@ -63,7 +63,8 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     })
 }
 
-/// Refuses an image that would ignore its settings, or that may not open the data which this release restores.
+/// Refuses an image that would ignore its settings, or that may not open the data which this release
+/// restores.
 fn unsuitable_image(situation: &Situation<'_>) -> Option<String> {
     let series = |version: &str| version_numbers(version).into_iter().take(2).collect::<Vec<_>>();
     situation.world.running_versions.iter().find_map(|(name, version)| {

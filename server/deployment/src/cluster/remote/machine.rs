@@ -67,8 +67,8 @@ pub(crate) struct Remote {
     is_static_pod: bool,
 }
 
-/// A temporary copy of the `kelson` binary on a machine. The machine deletes it when it has not heard from the
-/// workstation for a minute.
+/// A temporary copy of the `kelson` binary on a machine. The machine deletes it when it has not heard from
+/// the workstation for a minute.
 struct AgentCopy {
     directory: String,
     holder: Session,

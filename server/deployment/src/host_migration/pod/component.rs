@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::manifest::Manifest;
+use crate::host_migration::process::Process;
 use crate::host_migration::protocol::{API_SERVER_MANIFEST, PARKED_API_SERVER_MANIFEST};
 use crate::host_migration::system;
 
@@ -65,6 +66,13 @@ pub(super) fn parked() -> impl Iterator<Item = Manifest> {
     components
         .filter(|component| component.is_parked())
         .filter_map(Component::manifest)
+}
+
+/// Whether a program of the control plane runs.
+pub(super) fn has_process() -> bool {
+    // The kernel keeps only the first 15 bytes of a name.
+    let names = ["kube-apiserver", "kube-controller", "kube-scheduler"];
+    Process::all().any(|process| names.contains(&process.name().as_str()))
 }
 
 /// Puts all parked manifests back. A manifest that somebody has installed meanwhile is newer, and stays.

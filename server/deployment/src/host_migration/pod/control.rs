@@ -12,7 +12,8 @@ use rustix::process::Signal;
 use time::OffsetDateTime;
 
 use super::component::{self, API_SERVER, CONTROL_PLANE};
-use super::{EXIT_TIMEOUT, MANIFEST, PARKED_MANIFEST, POLL_INTERVAL, Pod, STOPPING_FILE};
+use super::runtime::Sandboxes;
+use super::{EXIT_TIMEOUT, MANIFEST, PARKED_MANIFEST, POLL_INTERVAL, Pod, STOPPING_FILE, kubelet};
 use crate::host_migration::client::kubeadm_login;
 use crate::host_migration::process::Process;
 use crate::host_migration::protocol::{Findings, KUBELET_TIMEOUT, PodFacts, Readiness, Server};
@@ -32,7 +33,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Carries out the verb in `words`, and returns the text to print.
 pub(crate) fn run(words: &[String]) -> anyhow::Result<String> {
     let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let pod = Pod::find();
+    let pod = Pod::find().filter(|pod| !pod.is_left_by_reset());
     let present = || pod.as_ref().with_context(|| format!("{MANIFEST} does not exist"));
     Ok(match words[..] {
         ["locate"] => pod
@@ -58,6 +59,16 @@ fn start_of(process: Process) -> Start {
 }
 
 impl Pod {
+    /// Whether the manifest was parked when `kubeadm reset` deleted the certificates. kubeadm does not know
+    /// that place.
+    fn is_left_by_reset(&self) -> bool {
+        let certificate = self
+            .settings
+            .path("cert-file")
+            .and_then(|path| self.manifest.host_path(&path));
+        self.is_parked && certificate.is_some_and(|path| !path.exists())
+    }
+
     fn settings_directory_or_default(&self) -> PathBuf {
         self.settings_directory()
             .unwrap_or_else(|| CONFIG_DIRECTORY.into())
@@ -102,7 +113,11 @@ impl Pod {
 
     /// Stops the member and the node's control plane, so that nothing keeps a cache of the present data.
     fn halt_control_plane(&self) -> anyhow::Result<()> {
-        // A repeated halt is cheap, and the loop repeats it before it moves data or forces a member.
+        // A dead kubelet or runtime may be the reason for a recovery. It finds no manifest when it returns.
+        let is_dead = kubelet::process().is_none() || Sandboxes::list().is_err();
+        if is_dead && self.process().is_none() && !component::has_process() {
+            return self.park(&CONTROL_PLANE);
+        }
         let mut findings = Findings::default();
         self.check_node(&CONTROL_PLANE, &mut findings);
         if let Some(problem) = findings.problems.first() {
@@ -120,7 +135,8 @@ impl Pod {
         }
         // The node's kube-apiserver has no store at this point, so its restart costs nothing.
         self.clear_the_way()?;
-        // The member's manifest comes last. After an interruption, the next run then finds the member stopped.
+        // The member's manifest comes last. After an interruption, the next run then finds the member
+        // stopped.
         component::restore()?;
         Self::install(&self.manifest)?;
         system::remove(PARKED_MANIFEST)?;

@@ -15,8 +15,8 @@ pub(super) fn is_registered() -> bool {
     })
 }
 
-/// Restarts the kubelet if it is the usual service, which leaves the containers running. A failure is ignored,
-/// because the restart only saves time.
+/// Restarts the kubelet if it is the usual service, which leaves the containers running. A failure is
+/// ignored, because the restart only saves time.
 pub(super) fn restart() {
     let _ = run("systemctl", &["try-restart", "--no-block", "kubelet"]);
 }

@@ -13,8 +13,8 @@
 //! 4. Install the store's new manifest, and restore that of kube-apiserver unchanged.
 //!
 //! A kube-apiserver on another host cannot be parked. While the store's manifest is missing, the kubelet then
-//! tries again and again to delete the mirror pod, and each attempt blocks the whole kubelet for 34 s. So such
-//! a node gets its new manifest in place if it can, and otherwise a restart of its kubelet.
+//! tries again and again to delete the mirror pod, and each attempt blocks the whole kubelet for 34 s. So
+//! such a node gets its new manifest in place if it can, and otherwise a restart of its kubelet.
 //!
 //! `manifest.rs` reads and edits a manifest, `runtime.rs` calls the container runtime, `kubelet.rs` finds the
 //! kubelet, `component.rs` parks the other pods, and `checks.rs` has the checks that come first. `control.rs`
@@ -200,8 +200,8 @@ impl Pod {
         Some((if is_kelson { Server::Kelson } else { Server::Etcd }, process))
     }
 
-    /// Whether the runtime shows that the pod's container has exited, or could not be created. The program of a
-    /// broken image exits too quickly to be seen as a process.
+    /// Whether the runtime shows that the pod's container has exited, or could not be created. The program of
+    /// a broken image exits too quickly to be seen as a process.
     pub(super) fn has_exited(&self) -> bool {
         let pod = self.manifest.pod_name();
         let limit = if self.manifest.always_pulls() {
@@ -320,7 +320,8 @@ impl Pod {
         system::remove(STOPPING_FILE)
     }
 
-    /// Parks the pod and kube-apiserver unless they are halted already, so that the next start is not delayed.
+    /// Parks the pod and kube-apiserver unless they are halted already, so that the next start is not
+    /// delayed.
     fn clear_the_way(&self) -> anyhow::Result<()> {
         let is_halted = self.is_parked && !Path::new(STOPPING_FILE).exists() && !API_SERVER.is_installed();
         if !is_halted {

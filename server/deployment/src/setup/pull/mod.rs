@@ -5,7 +5,8 @@
 //! revocations and serial numbers are only added. Every file that is replaced is kept in `.pulled/N`.
 //!
 //! `roster.rs` finds the members, `member.rs` merges the files of one, `trust.rs` merges the CAs and the
-//! revocations, `static_pods.rs` completes the settings of kubeadm's nodes, and `workstation.rs` writes `cluster.env` and the client certificate that the commands use.
+//! revocations, `static_pods.rs` completes the settings of kubeadm's nodes, and `workstation.rs` writes
+//! `cluster.env` and the client certificate that the commands use.
 
 mod member;
 mod roster;

@@ -34,8 +34,8 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    /// Takes a node's `bundle` and `key_pair`, unless there are others. The shell may still have the variables
-    /// of an expired certificate.
+    /// Takes a node's `bundle` and `key_pair`, unless there are others. The shell may still have the
+    /// variables of an expired certificate.
     pub(crate) fn fall_back_on(&mut self, bundle: Option<Vec<u8>>, key_pair: Option<(Vec<u8>, Vec<u8>)>) {
         let is_valid = |(chain, _): &(Vec<u8>, Vec<u8>)| {
             Certificate::first_in(chain).is_some_and(|leaf| !leaf.has_expired())

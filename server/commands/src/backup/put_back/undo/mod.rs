@@ -333,7 +333,7 @@ fn summary(steps: &[Step], is_applied: bool, written: &[u64]) -> String {
     }
     let mut summary = format!("created {created} keys, replaced {replaced} and deleted {deleted}; {rest}\n");
     if let Some((first, last)) = written.first().zip(written.last()) {
-        summary += &format!("to take this back, undo --from-revision {first} --to-revision {last}");
+        summary += &format!("to revert this, undo --from-revision {first} --to-revision {last}");
         if last - first >= written.len() as u64 {
             summary += "; other clients wrote in between, so select the keys or the author too";
         }
