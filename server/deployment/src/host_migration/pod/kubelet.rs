@@ -16,9 +16,9 @@ pub(super) fn is_registered() -> bool {
 }
 
 /// Restarts the kubelet if it is the usual service, which leaves the containers running. A failure is
-/// ignored, because the restart only saves time.
+/// ignored, because the callers wait for the result that they need.
 pub(super) fn restart() {
-    let _ = run("systemctl", &["try-restart", "--no-block", "kubelet"]);
+    let _ = run("systemctl", &["try-restart", "kubelet"]);
 }
 
 /// Returns the kubelet's last complaint about the store's pod.

@@ -73,6 +73,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const KELSON_GRACE_TIME: Duration = Duration::from_secs(2);
 /// How long the kubelet needs to forget a pod after the runtime has stopped it.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
+/// How long the kubelet gets to stop the parked pods by itself. It usually needs a second or two.
+const TAKEOVER_TIME: Duration = Duration::from_secs(10);
 /// How long a sandbox may be without a running container. The kubelet needs a second or two for an image that
 /// the node has. If the runtime cannot create the container, it may list none.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -352,7 +354,7 @@ impl Pod {
     /// Waits until the parked pods have been gone for [`SETTLING_TIME`], for at most `limit`.
     fn await_removal(&self, limit: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
-        let mut gone_since = None;
+        let (mut gone_since, mut has_taken_over) = (None, false);
         loop {
             match self.stop_pods(began.elapsed()) {
                 Ok(()) if gone_since.get_or_insert_with(Instant::now).elapsed() >= SETTLING_TIME => {
@@ -361,7 +363,16 @@ impl Pod {
                 }
                 Ok(()) => {}
                 Err(cause) if began.elapsed() >= limit => return Err(cause),
-                Err(_) => gone_since = None,
+                Err(_) if began.elapsed() < TAKEOVER_TIME => gone_since = None,
+                // A kubelet stops no pod until it has listed the node's pods once. So after a boot without a
+                // quorum it waits forever. Its restart makes sure that it does not start the pods again.
+                Err(_) => {
+                    if !std::mem::replace(&mut has_taken_over, true) {
+                        kubelet::restart();
+                    }
+                    self.for_each_sandbox(Sandboxes::list(), runtime::stop);
+                    gone_since = None;
+                }
             }
             system::pause(POLL_INTERVAL);
         }
@@ -374,13 +385,18 @@ impl Pod {
     /// doubles with each further switch, up to 5 minutes. Errors are ignored, because that delay is their
     /// only consequence.
     fn remove_stopped_pods(&self) {
-        let Ok(sandboxes) = Sandboxes::stopped() else {
+        self.for_each_sandbox(Sandboxes::stopped(), runtime::remove);
+    }
+
+    /// Tries `action` on those of `sandboxes` that belong to the parked pods.
+    fn for_each_sandbox(&self, sandboxes: anyhow::Result<Sandboxes>, action: fn(&str) -> anyhow::Result<()>) {
+        let Ok(sandboxes) = sandboxes else {
             return;
         };
         let components = component::parked().map(|manifest| manifest.pod_name());
         for pod in components.chain([self.manifest.pod_name()]) {
             for sandbox in sandboxes.of(&pod) {
-                let _ = runtime::remove(sandbox);
+                let _ = action(sandbox);
             }
         }
     }

@@ -117,6 +117,11 @@ pub(super) fn kill_containers(sandbox: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Stops `sandbox` and its containers.
+pub(super) fn stop(sandbox: &str) -> anyhow::Result<()> {
+    run("crictl", &["stopp", sandbox]).map(drop)
+}
+
 /// Removes a stopped `sandbox` with its containers. `crictl` refuses to remove one that is running.
 pub(super) fn remove(sandbox: &str) -> anyhow::Result<()> {
     run("crictl", &["rmp", sandbox]).map(drop)
