@@ -155,8 +155,8 @@ def test_a_lost_quorum_is_recovered_and_the_nodes_return(lab):
         node.boot()
     with operator.plane.writer() as later_writer:
         # Each command reports the other member, as long as that is missing.
-        operator.fails("kelson cluster replace prod m2 --yes", "m3 is in the cluster directory, but is not a member")
-        operator.run("kelson cluster replace prod m3 --yes")
+        operator.fails("kelson cluster replace prod m2 --yes", "Run 'kelson cluster add prod m3'")
+        operator.run("kelson cluster add prod m3 --yes")
         operator.serves(later_writer, KELSON_IMAGE)
     assert writer.lost() == set()
     operator.run("kelson cluster apply prod --yes")

@@ -67,7 +67,6 @@ pub(super) const REPLACE: Command = Command {
 
 fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut directory = shared::open(arguments)?;
-    shared::leave_to_kubeadm(&directory, shared::JOIN_WITH_KUBEADM)?;
     let (name, member) = named_member(arguments)?;
     match (peer_urls(&directory, name)?, member) {
         (Some(urls), Some(member)) if !member.is_at(&urls) => {
@@ -80,6 +79,7 @@ fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         // An interrupted run or `certs member` has written the files. New keys would replace those in use.
         (Some(_), _) => {}
         (None, Some(member)) => {
+            shared::leave_to_kubeadm(&directory, shared::JOIN_WITH_KUBEADM)?;
             // A new member's settings are derived from the first member's, and could fail in a less clear
             // way.
             let layout = Layout::read(&directory, Layout::locations(&directory)?)?;

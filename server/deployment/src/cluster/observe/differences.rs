@@ -195,8 +195,10 @@ impl Differences<'_> {
             .settings
             .iter()
             .flat_map(|installed_settings| changed_names(installed_settings, &member.variables));
-        let mut changed_directories =
-            changed_variables.filter(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name.as_str()));
+        // A new variable may only repeat the value of a manifest.
+        let mut changed_directories = changed_variables
+            .filter(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name.as_str()))
+            .filter(|name| facts.flattened.get(*name) != member.flattened.get(*name));
         let replaces_packaged_binary = self.binary != BinaryState::Installed
             && facts.binary_stamp.is_some()
             && facts.binary.starts_with("/usr/bin/");
