@@ -11,7 +11,7 @@ from e2e.lab.kubeadm_api import ApiError
 from e2e.lab.kubeadm_node import PKI, running_container
 from e2e.lab.site import expect
 from e2e.lab.waiting import eventually
-from e2e.migration.test_kubeadm import LEAVE, SIZES, Migration
+from e2e.migration.test_kubeadm import API_SERVER, LEAVE, SIZES, STORE, Migration
 
 pytestmark = pytest.mark.long
 
@@ -98,6 +98,9 @@ def test_settings_and_the_archive_stay_out_of_the_manifest(lab, size):
         assert all(SECRET not in node.run(f"cat {MANIFESTS}/* /var/log/pods/*/*/*.log") for node in operator.nodes)
         expect("runs without ETCD_ARCHIVE_RECIPIENT, ETCD_ARCHIVE_URL, ETCD_QUOTA_BACKEND_BYTES", operator.switch(writer, LEAVE, ETCD_IMAGE))
     assert operator.read_manifests() == operator.manifests
+    plan = operator.run(f"{operator.adopt} --dry-run --set ETCD_SNAPSHOT_COUNT=5000")
+    expect("To keep ETCD_ARCHIVE_RECIPIENT, ETCD_ARCHIVE_URL, ETCD_QUOTA_BACKEND_BYTES", plan)
+    expect("takes precedence over kubeadm's manifest: ETCD_SNAPSHOT_COUNT", plan)
 
 
 @SIZES
@@ -161,8 +164,14 @@ def test_a_lost_quorum_is_recovered_and_the_nodes_return(lab):
     assert writer.lost() == set()
     operator.run("kelson cluster apply prod --yes")
 
+    # Some guides copy the whole directory of certificates to a node before it joins.
+    own = lost[1].run(f"cat {SETTINGS}")
+    lost[1].write(SETTINGS, survivor.run(f"cat {SETTINGS}"), 0o640)
+    operator.run("kelson cluster pull prod --yes; kelson cluster apply prod --yes")
+    assert sorted(lost[1].run(f"grep ^ETCD_ {SETTINGS}").splitlines()) == sorted(line for line in own.splitlines() if line.startswith("ETCD_"))
 
-def test_a_member_without_data_bootstraps_no_empty_cluster(lab):
+
+def test_a_node_without_data_bootstraps_no_empty_cluster_and_a_reinstalled_one_is_restored(lab):
     operator = Operator(lab, 1)
     (node,) = operator.nodes
     with operator.plane.writer() as writer:
@@ -175,3 +184,52 @@ def test_a_member_without_data_bootstraps_no_empty_cluster(lab):
     assert not (node.root / "var/lib/etcd/member/identity").exists()
     operator.run("kelson cluster restore prod now.db --yes")
     assert writer.lost() == set()
+
+    manifest = node.run(f"cat {STORE}; mv {STORE} /srv")
+    operator.fails("kelson cluster restore prod now.db --dry-run", "move it back")
+    node.power_off()
+    (node.root / "var/lib/etcd").rename(node.root / "srv/lost-again")
+    node.boot()
+    node.run(f"rm -r /etc/kelson {PKI}/etcd/kelson; mv {API_SERVER} /srv; crictl rmp --all --force")
+    node.write(STORE, manifest, 0o600)
+    node.run(f"mv /srv/kube-apiserver.yaml {MANIFESTS}")
+    eventually("the empty cluster", (node.root / "var/lib/etcd/member/identity").exists, 120)
+    operator.fails("kelson cluster restore prod now.db --yes", "#restore-on-reinstalled-nodes")
+    operator.run(f"ssh {node.address} 'sudo mkdir -p /etc/kelson && sudo tee /etc/kelson/cluster.id' < prod/m1/cluster.id")
+    operator.run("kelson cluster restore prod now.db --yes")
+    assert writer.lost() == set()
+    expect("ETCD_INITIAL_CLUSTER_STATE=existing", node.run(f"cat {SETTINGS}"))
+
+
+def test_a_setting_that_locks_out_the_api_server_is_rolled_back(lab):
+    operator = Operator(lab, 1)
+    (node,) = operator.nodes
+    with operator.plane.writer() as writer:
+        operator.switch(writer, operator.adopt, KELSON_IMAGE)
+        command = "kelson cluster apply prod --yes --set ETCD_CLIENT_CERT_ALLOWED_CN=kube-etcd-healthcheck-client"
+        expect("will be LOCKED OUT", operator.run(f"{command} --dry-run"))
+        operator.fails(command, "were rolled back")
+        operator.serves(writer, KELSON_IMAGE)
+    assert "ALLOWED" not in node.run(f"cat {SETTINGS}")
+
+
+def test_a_key_that_the_manifest_mounts_is_found(lab):
+    operator = Operator(lab, 1)
+    (node,) = operator.nodes
+    with operator.plane.writer() as writer:
+        operator.switch(writer, operator.adopt, KELSON_IMAGE)
+    node.run("mkdir /srv/keys; umask 077; head -c 32 /dev/urandom | base64 > /srv/keys/data.key")
+
+    def with_key(text):
+        text = text.replace("    - etcd\n", "    - etcd\n    - --encryption-key-file=/keys/data.key\n")
+        text = text.replace("    volumeMounts:\n", "    volumeMounts:\n    - mountPath: /keys\n      name: keys\n")
+        return text.replace("  volumes:\n", "  volumes:\n  - hostPath:\n      path: /srv/keys\n    name: keys\n")
+
+    operator.edit_store(node, with_key)
+    operator.plane.wait_until_settled(KELSON_IMAGE)
+    operator.run("kelson cluster pull prod --yes; kelson cluster restart prod --yes")
+    operator.in_directory("kelson snapshot save ../now.db")
+    operator.run("kelson cluster restore prod now.db --yes")
+    assert writer.lost() == set()
+    # The host has this file, but the pod does not.
+    operator.fails("kelson cluster apply prod --yes --set ETCD_CLIENT_CRL_FILE=/srv/keys/data.key", "does not have /srv/keys/data.key")

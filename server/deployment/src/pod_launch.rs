@@ -100,6 +100,10 @@ impl Launch {
             {
                 Ok(Some(launch))
             }
+            // Only root can read the directory, and a pod's member is the first process of its container.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && std::process::id() != 1 => {
+                Ok(Some(launch))
+            }
             text => {
                 let variables = env_file::parse(&text.with_context(context)?).with_context(context)?;
                 Err(launch.execute_with(variables)).with_context(context)
@@ -142,12 +146,11 @@ impl Launch {
         }
         let (path, variables) = (self.file(), &self.start.variables);
         let path = Path::display(&path);
-        let conflicts = static_pod::conflicts(variables, &self.manifest);
-        if static_pod::IDENTITY.iter().any(|name| conflicts.contains(name)) {
+        if static_pod::is_anothers(variables, &self.manifest) {
             return tracing::warn!(%path, "ignored a settings file that names another member or data directory");
         }
         tracing::info!(%path, "loaded the settings file of a static pod");
-        for variable in conflicts {
+        for variable in static_pod::conflicts(variables, &self.manifest) {
             tracing::warn!(%path, variable, "ignored a variable in the settings file, because kubeadm owns that setting");
         }
         for variable in static_pod::overrides(variables, &self.manifest) {

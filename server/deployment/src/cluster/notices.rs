@@ -13,7 +13,9 @@ use super::world::{HostState, Intent, Step, THE_BINARY, World};
 use crate::setup::certificate::Certificate;
 use crate::setup::clients::{self, Issued};
 use crate::setup::directory::Directory;
+use crate::setup::env_file::Variables;
 use crate::setup::rotation::Rotation;
+use crate::setup::settings::Unit;
 use crate::setup::trust_log::Change;
 use crate::setup::{revocation, static_pod};
 use kelson_commands::diagnosis::status::client_certificates::{InUse, in_use};
@@ -39,7 +41,11 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     lines.extend(lost_revocation(&sites, &world.directory));
     lines.extend(after_forced_start(&sites, forecast));
     lines.extend(unfinished_key_rotation(&sites, &world.directory));
-    lines.extend(replaced_flags(&sites));
+    lines.extend(replaced_flags(
+        sites
+            .iter()
+            .map(|site| (&site.member.variables, &site.facts.unit)),
+    ));
     lines.extend(remote_api_servers(&sites, forecast));
     let gets_binary = |(step, world): &(Step, World)| {
         let has_binary = |host: &HostState| host.outdated.iter().any(|item| item == THE_BINARY);
@@ -51,11 +57,11 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     lines
 }
 
-/// Returns a line if the settings of a static pod replace values of its manifest.
-fn replaced_flags(sites: &[&Site]) -> Option<String> {
-    let pods = sites.iter().filter(|site| site.facts.unit.is_static_pod());
-    let names: BTreeSet<_> = pods
-        .flat_map(|site| static_pod::overrides(&site.member.variables, &site.facts.unit))
+/// Returns a line if the variables of a static pod's `kelson.env` replace values of its manifest.
+pub(super) fn replaced_flags<'a>(members: impl Iterator<Item = (&'a Variables, &'a Unit)>) -> Option<String> {
+    let names: BTreeSet<_> = members
+        .filter(|(_, unit)| unit.is_static_pod())
+        .flat_map(|(variables, unit)| static_pod::overrides(variables, unit))
         .collect();
     (!names.is_empty()).then(|| {
         format!(
@@ -282,9 +288,23 @@ fn clients_after_restart(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
         lines.truncate(CLIENTS_MAX);
         lines.push(format!("Additional clients that will be locked out: {further}."));
     }
-    let verdict = lines
-        .is_empty()
-        .then(|| "No known client will be locked out.".to_owned());
+    let narrows_names = |site: &&Site| {
+        let mut filters = ["ETCD_CLIENT_CERT_ALLOWED_CN", "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME"].into_iter();
+        filters.any(|name| {
+            site.member
+                .flattened
+                .get(name)
+                .is_some_and(|value| Some(value) != site.facts.flattened.get(name))
+        })
+    };
+    let verdict = match sites.iter().any(narrows_names) {
+        true => Some(
+            "Every client whose certificate has none of the allowed names will be LOCKED OUT.".to_owned(),
+        ),
+        false => lines
+            .is_empty()
+            .then(|| "No known client will be locked out.".to_owned()),
+    };
     let last_line: Vec<_> = verdict
         .into_iter()
         .chain(incomplete_clients_caveat(&reports))

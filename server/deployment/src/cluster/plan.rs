@@ -187,6 +187,7 @@ fn state(machine: &Machine, world: &World) -> String {
             return format!("healthy, but unreachable over SSH: {cause}");
         }
         Reach::Unreachable(cause) => return format!("unreachable over SSH: {cause}"),
+        Reach::Foreign(_) if world.has_static_pods => return "is not set up as this member".to_owned(),
         Reach::Foreign(_) => return "belongs to another cluster or member".to_owned(),
     };
     let state = match (&host.condition, &host.view) {

@@ -439,10 +439,15 @@ impl Run {
         }
         for machine in &world.machines {
             if let (Intent::Leave, Reach::Unreachable(_)) = (machine.intent, &machine.reach) {
-                tell(&format!(
-                    "The previous host of {} was unreachable. If it comes back online, stop its service.",
-                    machine.name
-                ))?;
+                let name = &machine.name;
+                tell(&match world.has_static_pods {
+                    true => format!(
+                        "Unless you have done so, run 'kubeadm reset' on {name} before you use that node again."
+                    ),
+                    false => format!(
+                        "The previous host of {name} was unreachable. If it comes back online, stop its service."
+                    ),
+                })?;
             }
         }
         for leftover in leftovers {

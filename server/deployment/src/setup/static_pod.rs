@@ -63,10 +63,14 @@ fn differing<'a>(variables: &'a Variables, manifest: &Unit) -> impl Iterator<Ite
         .map(|(name, _)| name.as_str())
 }
 
+/// Whether the file names another member than the `manifest`, as after a copy of a node's certificates.
+pub(crate) fn is_anothers(variables: &Variables, manifest: &Unit) -> bool {
+    differing(variables, manifest).any(|name| IDENTITY.contains(&name))
+}
+
 /// Returns those of the file's `variables` that the member of `manifest` uses.
 pub(crate) fn effective(variables: &Variables, manifest: &Unit) -> Variables {
-    let conflicts = conflicts(variables, manifest);
-    let is_own = !IDENTITY.iter().any(|name| conflicts.contains(name));
+    let is_own = !is_anothers(variables, manifest);
     let mut variables = variables.clone();
     variables.retain(|name, value| is_own && !value.is_empty() && !locates_member(name));
     variables

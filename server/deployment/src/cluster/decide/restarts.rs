@@ -87,6 +87,7 @@ pub(super) fn next_serving(situation: &Situation<'_>) -> Option<Next> {
     machines_to_restart.sort_by_key(|reachable| {
         (
             reachable.host.is_serving(),
+            reachable.host.api_server == ApiServer::Unquestioned,
             reachable.host.view.as_ref().is_some_and(|view| view.is_leader),
         )
     });
@@ -99,13 +100,14 @@ pub(super) fn next_serving(situation: &Situation<'_>) -> Option<Next> {
         return Some(outcome::wait_for(unsettled_machine));
     }
     // The Kubernetes API would be down if the next member took its kube-apiserver along too. An interrupted
-    // run may have restarted the former one.
+    // run may have restarted the former one. The next member's own restart may be what its API server needs.
     let mut serving_machines = situation
         .reachable()
         .filter(|reachable| reachable.host.is_serving());
     if let Some(reachable) = serving_machines
         .clone()
         .find(|reachable| reachable.host.api_server == ApiServer::Starting)
+        .filter(|_| first.host.api_server == ApiServer::Unquestioned)
     {
         return Some(outcome::wait_for(reachable));
     }

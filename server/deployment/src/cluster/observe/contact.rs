@@ -123,7 +123,7 @@ impl Site {
             false => Health::default(),
         };
         self.progress.observe(context.now, &self.facts, &self.health);
-        self.observe_backups(context.now, is_first_observation);
+        self.observe_dependents(context.now, is_first_observation);
         if let (None, Some(failure)) = (&self.failure, self.progress.failure()) {
             let symptom = match failure {
                 Failure::Exit => "has exited".to_owned(),

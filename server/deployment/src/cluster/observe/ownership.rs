@@ -44,8 +44,8 @@ pub(super) fn foreign(
     }
     if facts.pod.as_ref().is_some_and(|pod| !pod.has_manifest) {
         return Some(format!(
-            "{address} has no manifest of the member. If the node has left the cluster, run 'kelson cluster remove \
-             {directory} {}'. To bring it back, run 'kubeadm join --control-plane' on it",
+            "{address} has no /etc/kubernetes/manifests/etcd.yaml. If you have moved that file, move it back. After \
+             'kubeadm reset', run 'kelson cluster remove {directory} {}', or 'kubeadm join --control-plane' on the node",
             member.name
         ));
     }
@@ -70,6 +70,11 @@ pub(super) fn foreign(
         ))
     } else if has_own_data {
         None
+    } else if facts.pod.is_some() {
+        Some(format!(
+            "{address} is a node of another cluster, or kubeadm has set it up again. Check the address. To restore \
+             this cluster's data on it, see docs/kubernetes.md#restore-on-reinstalled-nodes"
+        ))
     } else if facts.is_running {
         Some(format!(
             "Kelson already runs on {address}, with the settings of another cluster. Check the address. To \

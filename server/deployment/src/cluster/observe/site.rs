@@ -163,8 +163,13 @@ impl<R: ReadsFacts> Site<R> {
 
     /// Whether the member has shown that it works with the machine's present files.
     pub(crate) fn runs_installed_files(&self) -> bool {
-        let is_proven = self.is_serving() && *self.probation.state() == Backups::Unquestioned;
+        let is_proven = self.is_serving() && self.works_for_dependents();
         self.remote.is_ok() && is_proven && self.differences().runs_what_is_installed()
+    }
+
+    /// Whether nothing is left to show about the member's backups and its kube-apiserver.
+    fn works_for_dependents(&self) -> bool {
+        *self.probation.state() == Backups::Unquestioned && self.api_server() == ApiServer::Unquestioned
     }
 
     pub(crate) fn reads_peer_list(&self) -> bool {
@@ -304,7 +309,8 @@ impl<R: ReadsFacts> Site<R> {
         }
     }
 
-    pub(super) fn observe_backups(&mut self, now: Duration, is_first_observation: bool) {
+    /// Notes a failure if the member's backups or its kube-apiserver don't work with the changed files.
+    pub(super) fn observe_dependents(&mut self, now: Duration, is_first_observation: bool) {
         let (installed, report) = (
             Destinations::of(&self.facts.flattened),
             self.health.report.as_deref(),
@@ -317,6 +323,10 @@ impl<R: ReadsFacts> Site<R> {
         // A new cluster has no former settings to return to, so its run goes on, and ends with this finding.
         if let (Backups::Broken(cause), true) = (self.probation.state(), self.was_installed) {
             self.failure.get_or_insert_with(|| cause.clone());
+        }
+        if self.facts.has_former && self.is_serving() && self.api_server() == ApiServer::Down {
+            let cause = "serves, but the kube-apiserver on its node has not become ready";
+            self.failure.get_or_insert_with(|| cause.to_owned());
         }
     }
 
@@ -364,7 +374,8 @@ impl<R: ReadsFacts> Site<R> {
 
     fn choose_scope(&mut self) {
         self.is_observed = true;
-        self.ignores_api_server = self.api_server() == ApiServer::Down;
+        // The change of an interrupted run may be the cause.
+        self.ignores_api_server = self.api_server() == ApiServer::Down && !self.facts.has_former;
         self.was_installed = ownership::is_installed(&self.wanted, &self.facts);
         let is_named = matches!(self.intent, Intent::Join | Intent::Replace);
         let installed_urls = environment::urls(&self.facts.flattened, PEER_URLS);
@@ -610,7 +621,7 @@ impl<R: ReadsFacts> Site<R> {
             restart_reasons: differences.restart_reasons(),
             fallback: match facts.has_former {
                 false => Fallback::None,
-                true if differences.runs_what_is_installed() && *backups == Backups::Unquestioned => {
+                true if differences.runs_what_is_installed() && self.works_for_dependents() => {
                     Fallback::Superseded
                 }
                 true => Fallback::Needed,

@@ -12,7 +12,7 @@ use crate::host_migration::protocol::PodFacts;
 use crate::setup::env_file::{self, Variables};
 use crate::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
 use crate::setup::trust_log::Log;
-use crate::setup::{certificate, revocation};
+use crate::setup::{certificate, revocation, static_pod};
 use kelson_member::config::flags::go_value;
 
 /// The length at which `print_needed_file` cuts off the certificates of one file.
@@ -277,11 +277,24 @@ impl Facts {
     }
 
     /// Describes `pod` in the terms of a unit, so that the same rules apply. Its image has the binary.
-    fn of_static_pod(self, pod: PodFacts) -> Self {
+    fn of_static_pod(mut self, pod: PodFacts) -> Self {
+        let unit = Unit::of_static_pod(pod.flags.clone(), pod.variables.clone());
+        // The member ignores the file of another node, so that is the same as none.
+        let is_anothers = |variables: &mut Variables| static_pod::is_anothers(variables, &unit);
+        if self.settings.take_if(is_anothers).is_some() {
+            self.settings_file.clear();
+        }
+        let mut environment = pod.applied_variables.clone();
+        if let Some(variables) = environment
+            .as_mut()
+            .filter(|variables| static_pod::is_anothers(variables, &unit))
+        {
+            variables.clear();
+        }
         Self {
             is_enabled: pod.has_manifest && !pod.is_parked,
-            environment: pod.applied_variables.clone(),
-            unit: Unit::of_static_pod(pod.flags.clone(), pod.variables.clone()),
+            environment,
+            unit,
             is_etcds: pod.is_etcds,
             binary_stamp: Some(String::new()),
             has_user: true,

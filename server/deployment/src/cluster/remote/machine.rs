@@ -161,7 +161,10 @@ impl Remote {
     /// Whether the machine has a file at `path`.
     pub(crate) fn has_file(&mut self, member: &DesiredMember, path: &str) -> anyhow::Result<bool> {
         Ok(!self
-            .read(member, &format!("print_needed_file 0 {}", on_machine(path)))?
+            .read(
+                member,
+                &format!("print_needed_file 0 {}", self.on_machine(member, path)),
+            )?
             .is_empty())
     }
 
@@ -201,9 +204,10 @@ impl Remote {
         )];
         let numbered_files = member.needed_files.iter().enumerate();
         for (number, path) in numbered_files {
-            calls.push(format!("print_needed_file {number} {}", on_machine(path)));
+            let place = self.on_machine(member, path);
+            calls.push(format!("print_needed_file {number} {place}"));
             if wanted.file_at(path).and_then(revocation::issue_time).is_some() {
-                calls.push(format!("print_list_head {number} {}", on_machine(path)));
+                calls.push(format!("print_list_head {number} {place}"));
             }
         }
         let mut facts = Facts::parse(&self.read(member, &calls.join("\n"))?, &member.needed_files);
@@ -316,10 +320,9 @@ impl Remote {
                     .into_iter()
                     .chain(files.flatten())
                     .collect();
-                calls.push(with_settings(
-                    member,
-                    &call("check_bucket", words.iter().map(String::as_str)),
-                ));
+                calls.push(
+                    self.with_settings(member, &call("check_bucket", words.iter().map(String::as_str))),
+                );
             }
             None => {}
         }
@@ -451,7 +454,7 @@ impl Remote {
     /// Returns the term and the index of a stopped member's last log entry.
     pub(crate) fn log_end(&mut self, member: &DesiredMember) -> anyhow::Result<LogPosition> {
         let summary = self
-            .change(member, &with_settings(member, "print_log_summary"))?
+            .change(member, &self.with_settings(member, "print_log_summary"))?
             .join(" ");
         log_end_in(&summary).with_context(|| format!("'kelson wal-dump' printed no log position: {summary}"))
     }
@@ -474,7 +477,31 @@ impl Remote {
         flags: &[String],
     ) -> anyhow::Result<Vec<String>> {
         let call = call("restore", flags.iter().map(String::as_str));
-        self.change_with_file(member, &with_settings(member, &call), path)
+        self.change_with_file(member, &self.with_settings(member, &call), path)
+    }
+
+    /// Returns a setting of `member` as a word of the shell, with the paths that it has outside of a pod.
+    fn on_machine(&self, member: &DesiredMember, text: &str) -> String {
+        if self.is_static_pod && member.needed_files.iter().any(|path| path == text) {
+            return format!(r#""$(pod host-path {})""#, shell_word(text));
+        }
+        let separator = format!("{CONFIG_DIRECTORY}/");
+        let parts: Vec<_> = text.split(&separator).map(shell_word).collect();
+        parts.join(r#""$CONFIG"/"#)
+    }
+
+    /// Returns `call`, after a definition of `with_settings`, which runs a program with the member's
+    /// variables.
+    fn with_settings(&self, member: &DesiredMember, call: &str) -> String {
+        let assignments = member
+            .flattened
+            .iter()
+            .filter(|(name, _)| env_file::is_name(name))
+            .map(|(name, value)| format!("{name}={} ", self.on_machine(member, value)));
+        format!(
+            "with_settings() {{ {}\"$@\"; }}\n{call}",
+            assignments.collect::<String>()
+        )
     }
 
     fn read(&mut self, member: &DesiredMember, calls: &str) -> anyhow::Result<Vec<String>> {
@@ -579,31 +606,11 @@ fn library_for_systemd() -> String {
     )
 }
 
-/// Returns `text` as a word of the shell, in which `/etc/kelson` becomes the directory of the member's files.
-fn on_machine(text: &str) -> String {
-    let separator = format!("{CONFIG_DIRECTORY}/");
-    let parts: Vec<_> = text.split(&separator).map(shell_word).collect();
-    parts.join(r#""$CONFIG"/"#)
-}
-
 /// Returns the shell command that calls `function` with `arguments`.
 pub(super) fn call<'a>(function: &str, arguments: impl IntoIterator<Item = &'a str>) -> String {
     arguments.into_iter().fold(function.to_owned(), |line, argument| {
         line + " " + &shell_word(argument)
     })
-}
-
-/// Returns `call`, after a definition of `with_settings`, which runs a program with the member's variables.
-fn with_settings(member: &DesiredMember, call: &str) -> String {
-    let assignments = member
-        .flattened
-        .iter()
-        .filter(|(name, _)| env_file::is_name(name))
-        .map(|(name, value)| format!("{name}={} ", on_machine(value)));
-    format!(
-        "with_settings() {{ {}\"$@\"; }}\n{call}",
-        assignments.collect::<String>()
-    )
 }
 
 fn key_file(member: &DesiredMember) -> &str {

@@ -81,7 +81,10 @@ print_service() {
   if has_unit; then echo has_unit; fi
   if [ -e "$UNITS/kelson.service.d/$BLOCK_OF_KELSON" ]; then echo is_etcds; fi
   if [ -e "$CONFIG/etcd-image" ]; then echo was_static_pod; fi
-  if ! has_unit && grep -q -s 'image:.*kelson' /etc/kubernetes/manifests/etcd.yaml "$BASE/etcd.parked.yaml"; then echo has_kelsons_pod; fi
+  # A mirror may have given the image any name.
+  POD_IMAGE='image:.*kelson'
+  if [ -e /var/lib/etcd/member/identity ]; then POD_IMAGE=image:; fi
+  if ! has_unit && grep -q -s "$POD_IMAGE" /etc/kubernetes/manifests/etcd.yaml "$BASE/etcd.parked.yaml"; then echo has_kelsons_pod; fi
   if [ "$(cat "$DROP_IN" 2> /dev/null)" != "$(print_drop_in)" ]; then echo lacks_drop_in; fi
   if lacks_needrestart_exemption; then echo lacks_needrestart_exemption; fi
   print_unit_settings

@@ -53,6 +53,9 @@ impl Host {
             }
             Runner::Pod(pod) => {
                 pod.check(findings);
+                findings.warnings.extend(pod.own_setting_names().map(|names| {
+                    format!("The kelson.env of an earlier migration is replaced. To keep {names}, pass each again with --set or --archive-url.")
+                }));
                 survey.settings_obstacle = pod.check_settings_directory();
                 etcds_settings.directory = "/".into();
                 inspect(&etcds_settings, &account, |_| true, findings);

@@ -108,6 +108,13 @@ impl Pod {
         }
     }
 
+    /// Lists the settings that the member's `kelson.env` adds to the manifest, if there are any.
+    pub(crate) fn own_setting_names(&self) -> Option<String> {
+        let mut names = Vec::from_iter(self.own_variables().into_keys());
+        names.retain(|name| name.starts_with("ETCD_") && !name.starts_with("ETCD_INITIAL_CLUSTER"));
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+
     /// Checks that the etcd in `image` accepts the manifest that [`Self::start_etcd`] would install.
     pub(crate) fn check_for_etcd(&self, image: &str, findings: &mut Findings) {
         let removed_flags = self.manifest.kelsons_flags();
@@ -117,12 +124,11 @@ impl Pod {
                 removed_flags.join(", ")
             ));
         }
-        let mut lost_names = Vec::from_iter(self.own_variables().into_keys());
-        lost_names.retain(|name| name.starts_with("ETCD_") && !name.starts_with("ETCD_INITIAL_CLUSTER"));
-        if !lost_names.is_empty() {
+        if let Some(names) = self.own_setting_names() {
             findings.warnings.push(format!(
-                "etcd does not read kelson.env, so it runs without {}. Add what etcd needs to {MANIFEST} first.",
-                lost_names.join(", ")
+                "etcd does not read kelson.env, so it runs without {names}. Add what etcd needs to {MANIFEST} first. \
+                 The file stays in {}, with any secret in it.",
+                self.settings_directory().unwrap_or_default().display()
             ));
         }
         let mut settings = self.manifest.without_kelsons_flags().settings();

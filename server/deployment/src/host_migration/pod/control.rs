@@ -20,7 +20,8 @@ use crate::host_migration::protocol::{Findings, KUBELET_TIMEOUT, PodFacts, Readi
 use crate::host_migration::system;
 use crate::pod_launch::{RESTART_REQUEST, Start};
 use crate::setup::settings::CONFIG_DIRECTORY;
-use kelson_commands::diagnosis::status::client::exchange;
+use crate::setup::static_pod;
+use kelson_commands::diagnosis::status::client::{NoReport, exchange};
 use kelson_member::api::client::{Access, Dialer};
 use kelson_member::base::runtime::Runtime;
 use kelson_member::config::urls::Url;
@@ -43,11 +44,12 @@ pub(crate) fn run(words: &[String]) -> anyhow::Result<String> {
         ["login"] => serde_json::to_string(&kubeadm_login(&present()?.settings).unwrap_or_default())?,
         ["last-log-line"] => present()?.last_log_line()?,
         ["check-directory", path] if present()?.manifest.host_path(Path::new(path)).is_none() => format!(
-            "{path} is in no hostPath volume of the pod, so the backups would be lost with the container. Use a bucket, \
-             or a directory below {}",
-            present()?.settings.data_dir().display()
+            "{path} is in no hostPath volume of the pod, so the backups would be lost with the container. Use a bucket"
         ),
         ["check-directory", _] => String::new(),
+        ["host-path", path] => pod
+            .as_ref()
+            .map_or_else(|| path.to_owned(), |pod| pod.on_host(path)),
         ["start"] => present()?.start().map(|()| String::new())?,
         ["halt"] => present()?.halt_control_plane().map(|()| String::new())?,
         _ => bail!("this command is only for 'kelson cluster'"),
@@ -72,6 +74,18 @@ impl Pod {
     fn settings_directory_or_default(&self) -> PathBuf {
         self.settings_directory()
             .unwrap_or_else(|| CONFIG_DIRECTORY.into())
+    }
+
+    /// Returns where the host has the file that a setting names by `path`.
+    fn on_host(&self, path: &str) -> String {
+        if let Some(mounted) = self.manifest.host_path(Path::new(path)) {
+            return mounted.display().to_string();
+        }
+        let relocated = static_pod::relocated(path, &self.settings_directory_or_default());
+        match self.process() {
+            Some((_, process)) if relocated == path => format!("/proc/{}/root{path}", process.pid),
+            _ => relocated,
+        }
     }
 
     /// Returns a line with the directory of the member's files. A second line has the ids of its user and its
@@ -130,10 +144,11 @@ impl Pod {
     /// Starts the member with its present settings, and the parked components with it. Returns once its
     /// process has read those settings, or has failed.
     fn start(&self) -> anyhow::Result<()> {
-        if !self.is_parked && self.restart_in_container()? {
+        // A kube-apiserver that is not ready may be in the kubelet's back-off, which only a new pod ends.
+        if !self.is_parked && is_api_server_ready() != Some(false) && self.restart_in_container()? {
             return component::restore();
         }
-        // The node's kube-apiserver has no store at this point, so its restart costs nothing.
+        // The node's kube-apiserver does not serve at this point, so its restart costs nothing.
         self.clear_the_way()?;
         // The member's manifest comes last. After an interruption, the next run then finds the member
         // stopped.
@@ -193,7 +208,8 @@ fn is_api_server_ready() -> Option<bool> {
     let manifest = API_SERVER.manifest()?;
     let url = Url::parse(&format!("https://{}", manifest.advertised_endpoint()?)).ok()?;
     let mut access = Access::default();
-    access.tls.trusted_ca_file = Some(manifest.settings().path("client-ca-file")?);
+    // The request has no secret, and the serving certificate may be from any CA.
+    access.tls.self_signed = true;
     let (dialer, runtime) = (Dialer::for_http(&access).ok()?, Runtime::new().ok()?);
     let probe = async {
         let response = exchange(&dialer, &url, Request::get("/readyz"), Vec::new());
@@ -201,8 +217,8 @@ fn is_api_server_ready() -> Option<bool> {
     };
     match runtime.block_on(probe) {
         Ok(Ok(_)) => Some(true),
-        // Anonymous requests are turned off.
-        Ok(Err(error)) if error.to_string().contains("401") => None,
+        // Anonymous requests are refused.
+        Ok(Err(error)) if matches!(error.downcast_ref(), Some(NoReport::Rejected(_))) => None,
         Ok(Err(_)) | Err(_) => Some(false),
     }
 }

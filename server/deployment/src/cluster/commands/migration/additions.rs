@@ -7,17 +7,22 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 
 use super::MigrationInputs;
+use crate::cluster::act::Cluster;
 use crate::cluster::commands::settings::{SET, parse_setting};
 use crate::cluster::commands::shared;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::desired::destinations::Destinations;
 use crate::cluster::migration::fleet::Fleet;
+use crate::cluster::notices;
 use crate::cluster::observe::{Probation, reverting_flag};
 use crate::cluster::remote::pause;
 use crate::cluster::world::{Backups, reads_pod_settings};
+use crate::host_migration::protocol::Readiness;
 use crate::setup::archive::Archive;
 use crate::setup::backup_key::ARCHIVE_KEY;
 use crate::setup::directory::Directory;
+use crate::setup::env_file::Variables;
+use crate::setup::settings::Unit;
 use crate::setup::trust_log::{self, Change};
 use crate::setup::{environment, static_pod, syntax_error};
 use kelson_commands::common::arguments::Arguments;
@@ -68,14 +73,21 @@ impl Additions {
         Ok(())
     }
 
-    /// Returns the lines of the plan. `member` is one of those that get the additions.
-    pub(super) fn describe(&self, member: &DesiredMember) -> Vec<String> {
+    /// Returns the lines of the plan. `member` is one of those that get the additions, and runs with
+    /// `etcds_settings` so far.
+    pub(super) fn describe(&self, member: &DesiredMember, etcds_settings: &Variables) -> Vec<String> {
         let flags = self
             .assignments
             .iter()
             .map(|(name, _)| reverting_flag(member, name));
         let flags = flags.collect::<Vec<_>>().join(" ");
         let mut lines = Vec::from_iter((!flags.is_empty()).then(|| format!("Kelson starts with {flags}.")));
+        let manifest = Unit::of_static_pod(Vec::new(), etcds_settings.clone());
+        if member.is_static_pod() {
+            lines.extend(notices::replaced_flags(
+                [(&member.variables, &manifest)].into_iter(),
+            ));
+        }
         if let Some(archive) = &self.archive {
             lines.push(format!(
                 "Kelson starts with continuous backup. Without {ARCHIVE_KEY} in the cluster directory, no backup can be restored."
@@ -119,7 +131,7 @@ impl Additions {
         }
         let (directory, access) = (Directory::open(&inputs.root)?, &inputs.access);
         let login = access.options.login.password.clone();
-        let cluster = shared::observe(&directory, login, Some(access.binary.path.clone()))?;
+        let mut cluster = shared::observe(&directory, login, Some(access.binary.path.clone()))?;
         let mut probations: Vec<_> = cluster.sites.iter().map(|_| Probation::default()).collect();
         for (probation, site) in probations.iter_mut().zip(&cluster.sites) {
             probation.begin(Destinations::of(&site.wanted.flattened));
@@ -153,10 +165,34 @@ impl Additions {
                 }
             }
             match doubt {
-                None => return Ok(()),
+                None if self.assignments.is_empty() => return Ok(()),
+                None => return await_api_servers(&mut cluster, &inputs.quoted_root),
                 Some(doubt) if cluster.now() >= deadline => return Err(doubt),
                 Some(_) => pause(),
             }
         }
+    }
+}
+
+/// Waits until the kube-apiserver of each node is ready, because a setting can lock it out.
+fn await_api_servers(cluster: &mut Cluster, directory: &str) -> anyhow::Result<()> {
+    loop {
+        let name_with = |readiness| {
+            let mut sites = cluster.sites.iter();
+            let site = sites
+                .find(|site| site.facts.pod.as_ref().and_then(|pod| pod.api_server) == Some(readiness))?;
+            Some(&site.wanted.name)
+        };
+        if let Some(name) = name_with(Readiness::Down) {
+            bail!(
+                "the kube-apiserver of {name} has not become ready. If a setting locks it out, run 'kelson cluster \
+                 apply {directory} --set NAME='"
+            );
+        }
+        if name_with(Readiness::Starting).is_none() {
+            return Ok(());
+        }
+        pause();
+        cluster.refresh();
     }
 }

@@ -208,9 +208,9 @@ fn begin(
         lines.extend(describe(inputs, &fleet, &mut report, &preparation, &snapshot));
         lines.extend(
             members
-                .values()
+                .iter()
                 .take(1)
-                .flat_map(|member| additions.describe(member)),
+                .flat_map(|(index, member)| additions.describe(member, &report.surveys[index].settings)),
         );
     }
     if !inputs.agree(&lines, &report.findings)? {

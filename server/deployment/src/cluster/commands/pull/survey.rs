@@ -328,7 +328,7 @@ fn read_machine(ssh_user: &str, address: &str, binary: &Binary) -> anyhow::Resul
         .own_files(&paths.into_iter().collect::<Vec<_>>())
         .map_err(unreachable)?;
     if is_static_pod {
-        files.entry(MEMBER_SETTINGS.to_owned()).or_default();
+        files.insert(MEMBER_SETTINGS.to_owned(), facts.settings_file.clone());
     } else if !files.contains_key(settings::ETCD_UNIT_FILE)
         && let Some(unit) = remote.blocked_unit().map_err(unreachable)?
     {
