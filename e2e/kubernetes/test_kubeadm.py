@@ -33,11 +33,11 @@ from e2e.lab.tools import kelson, require
 from e2e.lab.waiting import eventually
 
 COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
+KEYS = f"--cacert={PKI}/etcd/ca.crt --cert={PKI}/etcd/healthcheck-client.crt --key={PKI}/etcd/healthcheck-client.key"
 
 
 def etcdctl(node, arguments):
-    keys = f"--cacert={PKI}/etcd/ca.crt --cert={PKI}/etcd/healthcheck-client.crt --key={PKI}/etcd/healthcheck-client.key"
-    return node.run(f"etcdctl --endpoints=https://{node.address}:2379 --command-timeout=30s {keys} {arguments} 2> etcdctl.log || ! cat etcdctl.log")
+    return node.run(f"etcdctl --endpoints=https://{node.address}:2379 --command-timeout=30s {KEYS} {arguments} 2> etcdctl.log || ! cat etcdctl.log")
 
 
 def members(node):
@@ -142,10 +142,11 @@ def upgrade(api, node, image):
 def test_kubeadm_upgrades_the_image_and_only_an_edit_of_the_manifest_downgrades_it(lab):
     """Follows "Upgrade with kubeadm" in docs/kubernetes.md."""
     require_nodes()
-    require(*COMPONENTS)
+    require("etcdctl", *COMPONENTS)
     newer = f"{KELSON_IMAGE}.1"
     workstation, [node] = lab.create_hosts(1)
     install_node(node)
+    link_programs(node, "etcdctl")
     image = kelson_image(kelson(), KELSON_IMAGE)
     # The runtime reports identical images under one name, so the newer one gets another link.
     load_images([node], image, replace(image, names=[newer], links={**image.links, "newer": "var"}), *map(component_image, COMPONENTS))
@@ -160,6 +161,9 @@ def test_kubeadm_upgrades_the_image_and_only_an_edit_of_the_manifest_downgrades_
 
     with ApiWriter(api) as writer:
         first_certificate = certificate.read_text()
+        # kubeadm copies the data directory, and stops if a file vanishes meanwhile. This writes 1,000 keys a second.
+        node.run(f"systemd-run --unit load etcdctl --endpoints=https://{node.address}:2379 {KEYS} check perf --load m")
+        eventually("the load", lambda: etcdctl(node, "get --prefix --limit 1 --keys-only /etcdctl-check-perf/").strip())
         upgrade(api, node, newer)
         assert runs(newer)
         renewed_certificate = certificate.read_text()

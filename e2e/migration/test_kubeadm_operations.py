@@ -232,4 +232,4 @@ def test_a_key_that_the_manifest_mounts_is_found(lab):
     operator.run("kelson cluster restore prod now.db --yes")
     assert writer.lost() == set()
     # The host has this file, but the pod does not.
-    operator.fails("kelson cluster apply prod --yes --set ETCD_CLIENT_CRL_FILE=/srv/keys/data.key", "does not have /srv/keys/data.key")
+    operator.fails("kelson cluster apply prod --yes --set ETCD_CLIENT_CRL_FILE=/srv/keys/data.key", "its settings name /srv/keys/data.key")

@@ -198,7 +198,9 @@ impl Differences<'_> {
         // A new variable may only repeat the value of a manifest.
         let mut changed_directories = changed_variables
             .filter(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name.as_str()))
-            .filter(|name| facts.flattened.get(*name) != member.flattened.get(*name));
+            .filter(|name| {
+                !facts.unit.is_static_pod() || facts.flattened.get(*name) != member.flattened.get(*name)
+            });
         let replaces_packaged_binary = self.binary != BinaryState::Installed
             && facts.binary_stamp.is_some()
             && facts.binary.starts_with("/usr/bin/");

@@ -30,6 +30,9 @@ use kelson_member::config::urls::Url;
 const LAUNCH_TIME: Duration = Duration::from_secs(3);
 /// Time limit of kube-apiserver's readiness check, which can hang while it has no store.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long that check may pass after the loss of the store. kube-apiserver asks its store once a second,
+/// waits 2 s for it, and repeats the previous result in between.
+const STALE_READINESS_SECONDS: i64 = 4;
 
 /// Carries out the verb in `words`, and returns the text to print.
 pub(crate) fn run(words: &[String]) -> anyhow::Result<String> {
@@ -198,6 +201,7 @@ fn api_server_readiness(member: Option<Process>) -> Readiness {
             Readiness::Starting
         }
         Some(false) => Readiness::Down,
+        Some(true) if age < STALE_READINESS_SECONDS => Readiness::Starting,
         Some(true) | None => Readiness::Ready,
     }
 }
