@@ -211,7 +211,11 @@ impl Pod {
         } else {
             CREATION_TIMEOUT
         };
-        !self.is_parked && Sandboxes::list().is_ok_and(|sandboxes| sandboxes.has_failed(&pod, limit))
+        // Where the manifest is replaced in place, the previous pod's sandbox outlasts its container.
+        let replaced_at = std::fs::metadata(MANIFEST).and_then(|file| file.modified()).ok();
+        let replaced_at = replaced_at.filter(|_| Self::api_server() == ApiServer::Remote);
+        !self.is_parked
+            && Sandboxes::list().is_ok_and(|sandboxes| sandboxes.has_failed(&pod, limit, replaced_at))
     }
 
     /// Returns where the kubelet's kube-apiserver runs.

@@ -1,10 +1,9 @@
 //! Calls to the node's container runtime, through `crictl`.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use serde_json::Value;
-use time::OffsetDateTime;
 
 use super::manifest::{Manifest, PodName};
 use crate::host_migration::system::run;
@@ -77,18 +76,20 @@ impl Sandboxes {
     }
 
     /// Whether the newest container of `pod` has exited or has failed to start, or none has started within
-    /// `limit`.
-    pub(super) fn has_failed(&self, pod: &PodName, limit: Duration) -> bool {
-        let is_overdue = |id: &str| {
-            let sandbox = self.all.iter().find(|sandbox| sandbox["id"] == id);
-            let nanoseconds = sandbox.and_then(|sandbox| sandbox["createdAt"].as_str()?.parse().ok());
-            let created_at =
-                nanoseconds.and_then(|time| OffsetDateTime::from_unix_timestamp_nanos(time).ok());
-            created_at.is_some_and(|time| OffsetDateTime::now_utc() >= time + limit)
+    /// `limit`. A sandbox from before `replaced_at` does not count.
+    pub(super) fn has_failed(&self, pod: &PodName, limit: Duration, replaced_at: Option<SystemTime>) -> bool {
+        let created_at = |id: &str| {
+            let sandbox = self.all.iter().find(|sandbox| sandbox["id"] == id)?;
+            let nanoseconds = sandbox["createdAt"].as_str()?.parse().ok()?;
+            Some(UNIX_EPOCH + Duration::from_nanos(nanoseconds))
         };
-        self.of(pod).into_iter().any(|id| match newest_container(id) {
+        let mut sandboxes = self
+            .of(pod)
+            .into_iter()
+            .filter(|id| created_at(id) >= replaced_at);
+        sandboxes.any(|id| match newest_container(id) {
             Ok(Some(state)) if state != CREATED => state == "CONTAINER_EXITED",
-            Ok(_) => is_overdue(id),
+            Ok(_) => created_at(id).is_some_and(|time| SystemTime::now() >= time + limit),
             Err(_) => false,
         })
     }
