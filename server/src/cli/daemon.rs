@@ -63,6 +63,9 @@ fn serve(
         note.log();
     }
     inline_comments::warn(environment);
+    if let Err(cause) = inline_comments::check_data_dir(&config.data_dir) {
+        return refuse(&cause);
+    }
     tracing::info!(args = ?config.arguments, "Running: ");
     #[cfg(debug_assertions)]
     if let Err(cause) = server::fail_points::start() {

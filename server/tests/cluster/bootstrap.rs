@@ -1,8 +1,11 @@
 //! Which initial members a new cluster needs, with and without `--strict-bootstrap`.
 
+use std::time::Duration;
+
 use crate::cluster::members::Members;
 use crate::cluster::settings::{MEMBERS, kelson};
 
+const READY: &str = "ready to serve client requests";
 const STRICT: &str = "--strict-bootstrap";
 const WAITS: &str = "a new cluster needs every member of --initial-cluster";
 
@@ -65,4 +68,26 @@ async fn an_emptied_majority_bootstraps_nothing_and_returns_on_its_volumes() {
     cluster.spawn_all();
     cluster.wait_until_healthy().await;
     assert_eq!(cluster.client(0).get("k").await.expect("the key").value, "v");
+}
+
+#[tokio::test]
+async fn the_first_member_of_a_grown_cluster_serves_nothing_after_the_loss_of_its_disk() {
+    let mut cluster = Members::start_single(&["--strict-reconfig-check=false"]).await;
+    for member in [1, 2] {
+        cluster.add(0, member).await;
+        cluster.start_voter(member).await;
+    }
+    let any_address = cluster[0].peer_url.replace("127.0.0.1", "0.0.0.0");
+    cluster.set_flag(0, "listen-peer-urls", &any_address);
+    cluster.kill(0);
+    cluster[0].wipe();
+    let starts = cluster.log(0).matches(READY).count();
+    // By then the peers dial at their longest interval.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The second start has the files of the first.
+    for _ in 0..2 {
+        cluster.spawn(0);
+        assert_eq!(cluster.exit_code(0).await, Some(1));
+    }
+    assert_eq!(cluster.log(0).matches(READY).count(), starts);
 }

@@ -286,3 +286,22 @@ async fn an_inline_comment_in_a_variable_is_reported_and_stays_in_the_value() {
     assert_eq!(names, ["ETCD_WAL_DIR"]);
     assert!(wal.is_dir());
 }
+
+#[tokio::test]
+async fn a_comment_that_hides_the_data_is_refused() {
+    let scratch = tempfile::tempdir().unwrap();
+    let data = scratch.path().join("data");
+    std::fs::create_dir_all(data.join("member")).unwrap();
+    let path = format!("{} # the fast disk", data.display());
+    let refused = run(&[], &[("ETCD_DATA_DIR", &path)]).await;
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("move the comment"),
+        "{}",
+        refused.stderr
+    );
+
+    // A member that has run with that path keeps running.
+    std::fs::create_dir_all(format!("{path}/member")).unwrap();
+    let mut daemon = Daemon::start(&Ports::free().flags(path.as_ref()), &[]);
+    daemon.line("ready to serve client requests").await;
+}

@@ -3,6 +3,8 @@
 //! systemd's `EnvironmentFile=` and Docker's `--env-file` take a `#` for a comment only at the start of a
 //! line. The value is kept as it is, because a member may have its name or its data directory from it.
 
+use std::path::Path;
+
 use super::archive::Provider;
 
 /// A shell runs this value, and skips the comment itself.
@@ -20,6 +22,20 @@ pub fn warn(environment: &[(String, String)]) {
             "the value seems to end with a comment, which is used as a part of it; a comment needs a line of its own; if the \
              value is the path of this member's data, stop the member and rename that directory when you correct it"
         );
+    }
+}
+
+/// Fails if a comment has turned the path of a member's data into `data_dir`, which has none.
+pub fn check_data_dir(data_dir: &Path) -> Result<(), String> {
+    let text = data_dir.to_string_lossy();
+    let intended = Path::new(text.split('#').next().unwrap_or_default().trim_end());
+    let has_data = |directory: &Path| directory.join("member").is_dir();
+    match has_comment("ETCD_DATA_DIR", &text) && !has_data(data_dir) && has_data(intended) {
+        true => Err(format!(
+            "the data directory {data_dir:?} seems to end with a comment, and the member's data is in {intended:?}; \
+             move the comment to a line of its own"
+        )),
+        false => Ok(()),
     }
 }
 

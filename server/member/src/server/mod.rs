@@ -20,6 +20,7 @@ pub mod fail_points;
 pub mod gather;
 mod host;
 pub mod listeners;
+mod lone_start;
 mod plaintext_backups;
 mod plan;
 mod prepare;
@@ -456,6 +457,7 @@ impl Server {
         let shared_config = self.config.clone();
         let mut publication = std::pin::pin!(async {
             publish::publish(node.clone(), shared_config).await;
+            lone_start::await_objections(&node, config).await;
             // Auth, the archive and the quota's alarm need it, and have no wait of their own.
             node.reach_baseline_level().await;
             crate::security::auth::startup::settle(&node, config).await;

@@ -103,7 +103,7 @@ impl Input {
 
     /// As [`Input::open`] with the temporary directory of the environment. Warnings go to standard error.
     pub(super) fn open_with_warnings(arguments: &Arguments) -> Result<Self, CommandError> {
-        let input = Self::open(arguments, &std::env::temp_dir(), false)?;
+        let input = Self::open(arguments, &std::env::temp_dir(), true)?;
         say(input.rescue_report.as_deref().unwrap_or_default());
         if !input.database.has_digest() {
             say(NO_DIGEST);
@@ -115,7 +115,7 @@ impl Input {
     /// digest, unless [`SKIP_HASH_CHECK`] is set. Warnings go to standard error.
     pub(super) fn open_complete(arguments: &Arguments) -> Result<Self, CommandError> {
         let requires_digest = !arguments.is_set("skip-hash-check")?;
-        let input = Self::open(arguments, &std::env::temp_dir(), false)?;
+        let input = Self::open(arguments, &std::env::temp_dir(), true)?;
         say(input.rescue_report.as_deref().unwrap_or_default());
         match input.database.has_digest() {
             true => {}
