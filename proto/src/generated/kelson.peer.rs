@@ -407,6 +407,9 @@ pub struct ClusterReply {
     /// the sender's --new-revision, if it has raised its revision to that or is about to
     #[prost(uint64, tag = "19")]
     pub new_revision: u64,
+    /// it waits to raise its revision, and a snapshot would not fit beside its database
+    #[prost(bool, tag = "20")]
+    pub lacks_room: bool,
 }
 /// From a member that has started on etcd's data directory and has yet to convert it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -382,6 +382,7 @@ fn joining_and_adoption_keep_their_bytes() {
             resumed_with: Some(String::new()),
             joining_voters: vec![18, 19],
             new_revision: 0,
+            lacks_room: false,
         },
     );
     assert_bytes(

@@ -145,6 +145,7 @@ impl PeerService {
                 RecoveryRevision::Given(revision) if revision <= local.store.revision() => revision,
                 _ => 0,
             },
+            lacks_room: false,
         }
     }
 }

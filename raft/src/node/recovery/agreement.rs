@@ -32,6 +32,9 @@ pub(super) struct Intent {
     /// Where the copy's log ends.
     pub(super) end: LogPosition,
     pub(super) revision: u64,
+    /// Whether a snapshot would not fit beside the database. A raised log is empty, so an older copy can
+    /// catch up in no other way.
+    pub(super) lacks_room: bool,
     /// The peer URLs of the other voters, by member id.
     pub(super) other_voters: BTreeMap<u64, Vec<String>>,
 }
@@ -102,6 +105,7 @@ impl Intent {
             applied: raised.index,
             applied_term: Some(raised.term),
             new_revision: self.revision,
+            lacks_room: self.lacks_room,
             ..ClusterReply::default()
         }
     }
@@ -131,13 +135,26 @@ impl Intent {
             ));
         }
         let own = raised_position(self.end, revision);
+        let newest = restored()
+            .map(|(_, reply)| position_of(reply))
+            .fold(own, Ord::max);
+        let is_stuck = |reply: &ClusterReply| reply.lacks_room && position_of(reply) < newest;
+        let stuck =
+            restored().filter(|(_, reply)| is_stuck(reply)).count() + usize::from(is_stuck(&self.reply()));
+        if (agreeing - stuck) * 2 <= voters {
+            return Verdict::Wait(format!(
+                "{stuck} of {voters} voters have an older copy, and no room for a second database, which they need to catch \
+                 up. Enlarge their volumes and restart them. Or replace --new-revision by --keep-revision on every member, and \
+                 restart all clients"
+            ));
+        }
         let newer = || restored().filter(|(_, reply)| position_of(reply) > own);
         if let Some((id, _)) = newer().find(|(_, reply)| reply.members.is_empty()) {
             return Verdict::Wait(format!("member {id:x} has a newer copy, and resumes first"));
         }
-        // A longer log of an older term ends in entries that were never committed. A raise would apply them,
-        // and the leader could then no longer remove them.
-        match newer().any(|(_, reply)| reply.applied < own.index) {
+        // A log of an older term that is at least as long ends in entries that were never committed. A raise
+        // would apply them, and the leader could then no longer remove them.
+        match newer().any(|(_, reply)| reply.applied <= own.index) {
             true => Verdict::Follow,
             false => Verdict::Raise,
         }
@@ -176,6 +193,7 @@ mod tests {
         Intent {
             end: LogPosition { term, index },
             revision,
+            lacks_room: false,
             other_voters: [(2, Vec::new()), (3, Vec::new())].into(),
         }
     }
@@ -185,6 +203,10 @@ mod tests {
         let waiting = |term, index, revision| intent(term, index, revision).reply();
         let running = |reply| ClusterReply {
             members: vec![ClusterMember::default()],
+            ..reply
+        };
+        let full = |reply| ClusterReply {
+            lacks_room: true,
             ..reply
         };
         let unrestored = || running(ClusterReply::default());
@@ -212,6 +234,16 @@ mod tests {
             (vec![waiting(3, 40, 900), waiting(3, 41, 900)], "newer copy"),
             (vec![running(waiting(3, 41, 900))], "Raise"),
             (vec![running(waiting(4, 39, 900))], "Follow"),
+            (vec![running(waiting(4, 40, 900))], "Follow"),
+            (
+                vec![full(waiting(3, 39, 900)), full(waiting(3, 38, 900))],
+                "no room",
+            ),
+            (vec![full(waiting(3, 39, 900)), waiting(3, 38, 900)], "Raise"),
+            (
+                vec![full(waiting(3, 40, 900)), full(waiting(3, 38, 900))],
+                "Raise",
+            ),
         ] {
             let replies: Vec<_> = (2..).zip(replies).collect();
             let verdict = format!("{:?}", intent(3, 40, 900).verdict(Some("token"), &replies));

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kelson_storage::command::codec;
+use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::{Disk, SmallFile};
 use kelson_storage::error::Fault;
 use kelson_storage::revision::{LogPosition, recovery_revision};
@@ -107,6 +108,7 @@ impl<'r> Request<'r> {
         Ok(revision.map(|revision| Intent {
             end,
             revision,
+            lacks_room: lacks_room_for_snapshot(opened, self.environment, config),
             other_voters: voters,
         }))
     }
@@ -132,6 +134,22 @@ impl<'r> Request<'r> {
         }
         Ok(opened)
     }
+}
+
+fn lacks_room_for_snapshot(opened: &Opened, environment: &Environment, config: &NodeConfig) -> bool {
+    let (disk, database) = (&*environment.disk, config.database());
+    let file_bytes = disk
+        .open(&database, false)
+        .ok()
+        .and_then(|file| file.disk_bytes());
+    let bytes = opened
+        .store
+        .reader()
+        .size()
+        .in_use
+        .min(file_bytes.unwrap_or(u64::MAX));
+    DiskSpace::of(disk, &config.data_dir)
+        .is_some_and(|space| space.free_bytes < bytes + space.reserve_bytes())
 }
 
 /// Returns the revision at which this member continues with its log up to `last`; `None` if it keeps its
