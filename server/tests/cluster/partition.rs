@@ -119,13 +119,13 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
     };
     let is_queued = async |name: &str| client.get(&format!("{name}/{lease:x}")).await.is_some();
     let mut waiters = tokio::task::JoinSet::new();
-    for name in ["taken", "busy"] {
+    for name in ["taken", "busy", "released"] {
         client.lock().lock(request(name, holder)).await.unwrap();
         let (mut service, request) = (cluster.client(follower).lock(), request(name, lease));
         waiters.spawn(async move { service.lock(request).await });
         eventually("the waiter's key", async || is_queued(name).await).await;
     }
-    // The follower has applied both keys, so their callers wait.
+    // The follower has applied all keys, so their callers wait.
     cluster.client(follower).revision().await;
 
     cluster.networks().cut(follower);
@@ -137,14 +137,18 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
     })
     .await;
     waiters.shutdown().await;
-    client.delete(&format!("taken/{holder:x}")).await;
+    for name in ["taken", "released"] {
+        client.delete(&format!("{name}/{holder:x}")).await;
+    }
     client.lock().lock(request("taken", lease)).await.unwrap();
     // The length of the fault, not a wait for anything.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.networks().heal(follower);
 
-    eventually("the withdrawal", async || !is_queued("busy").await).await;
-    cluster.client(follower).put("after", "both withdrawals").await;
+    for name in ["busy", "released"] {
+        eventually("the withdrawal", async || !is_queued(name).await).await;
+    }
+    cluster.client(follower).put("after", "all withdrawals").await;
     assert!(is_queued("taken").await);
 }
 

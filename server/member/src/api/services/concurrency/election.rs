@@ -11,7 +11,7 @@ use kelson_proto::v3electionpb::{
 };
 
 pub use super::observe::observe;
-use super::wait_queue::{self, Place, Waiter};
+use super::wait_queue::{self, Entry, Place};
 use crate::api::services::{ServiceContext, kv};
 use crate::rpc::errors::ClientError;
 
@@ -30,37 +30,23 @@ async fn campaign_for(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, ClientError> {
     let place = Place::of(context, &request.name, request.lease).await?;
-    let entered = kv::txn(
-        context,
-        pb::TxnRequest {
-            compare: vec![place.is_free()],
-            success: vec![place.put(request.value.clone())],
-            failure: vec![wait_queue::range_op(wait_queue::single(&place.key))],
-        },
-    )
-    .await?;
-    let mut leader = LeaderKey {
-        name: request.name,
-        key: place.key.clone(),
-        rev: wait_queue::revision_of(entered.header.as_ref()),
-        lease: place.lease,
-    };
-    let mut rewrite = false;
-    if !entered.succeeded {
-        let own = wait_queue::pairs_read(&entered, 0).first();
-        let own = wait_queue::pair(own.ok_or(ClientError::SessionExpired)?)?;
-        leader.rev = own.create_revision;
-        rewrite = own.value != request.value;
+    let Entry {
+        header,
+        since,
+        waiter,
+    } = wait_queue::enter(context, &place, Some(request.value)).await?;
+    if let Some(waiter) = waiter {
+        wait_queue::wait_for_turn(context, &place.prefix, since).await?;
+        waiter.has_turn();
     }
-    let candidate = Waiter::new(context, &place, leader.rev);
-    if rewrite {
-        proclaim_as(context, &leader, request.value).await?;
-    }
-    wait_queue::wait_for_turn(context, &place.prefix, leader.rev).await?;
-    candidate.has_turn();
     Ok(CampaignResponse {
-        header: entered.header,
-        leader: Some(leader),
+        header,
+        leader: Some(LeaderKey {
+            name: request.name,
+            key: place.key,
+            rev: since,
+            lease: place.lease,
+        }),
     })
 }
 

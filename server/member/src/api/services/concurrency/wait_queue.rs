@@ -5,7 +5,6 @@
 //! Lease handlers, so it sees the same limits and responses as a client that runs the recipe itself.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{FutureExt, StreamExt};
@@ -20,9 +19,6 @@ use crate::watch::WatchResponses;
 /// TTL in seconds of the lease that is granted to who brings none. Source: etcd
 /// `concurrency.defaultSessionTTL`.
 const SESSION_TTL_SECONDS: i64 = 60;
-
-/// Time for which the first deletion of [`withdraw`] may wait for a leader.
-const PROMPT: Duration = Duration::from_millis(100);
 
 /// One lease's place in one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,9 +53,42 @@ impl Place {
         })
     }
 
-    /// "My key does not exist yet."
-    pub(crate) fn is_free(&self) -> pb::Compare {
-        created_at(&self.key, 0)
+    /// Takes over the key `own` of an earlier call, and returns the revision of its last change. It returns
+    /// `None` if the key is gone.
+    ///
+    /// That call may have left, and its member may have yet to withdraw it. Writing the key again voids that
+    /// withdrawal, which would otherwise take away a lock that the client holds. A key that never had to wait
+    /// has no withdrawal, and stays unchanged as in etcd.
+    async fn take_over(
+        &self,
+        context: &ServiceContext,
+        own: &KeyValue,
+        value: Option<Bytes>,
+    ) -> Result<Option<i64>, ClientError> {
+        let value = value.unwrap_or_else(|| own.value.clone());
+        let at_creation = pb::RangeRequest {
+            revision: own.create_revision,
+            ..oldest(&self.prefix)
+        };
+        // The read fails after a compaction.
+        if own.value == value
+            && let Ok(read) = kv::range(context, at_creation).await
+            && read
+                .kvs
+                .first()
+                .map(pair)
+                .transpose()?
+                .is_some_and(|first| first.key == self.key)
+        {
+            return Ok(Some(own.mod_revision));
+        }
+        let rewrite = pb::TxnRequest {
+            compare: vec![created_at(&self.key, own.create_revision)],
+            success: vec![self.put(value)],
+            failure: Vec::new(),
+        };
+        let written = kv::txn(context, rewrite).await?;
+        Ok(written.succeeded.then(|| revision_of(written.header.as_ref())))
     }
 
     /// Writes the key.
@@ -133,15 +162,15 @@ pub(super) fn delete_op(key: Bytes) -> pb::RequestOp {
 /// The place of a caller that waits. Dropped before [`Waiter::has_turn`], whatever the reason, it withdraws.
 pub(super) struct Waiter {
     context: Arc<ServiceContext>,
-    /// With the revision at which its key was created.
-    place: Option<(Place, i64)>,
+    /// Its key, and the revision of that key's last change.
+    place: Option<(Bytes, i64)>,
 }
 
 impl Waiter {
-    pub(super) fn new(context: &Arc<ServiceContext>, place: &Place, since: i64) -> Self {
+    fn new(context: &Arc<ServiceContext>, place: &Place, written_at: i64) -> Self {
         Self {
             context: context.clone(),
-            place: Some((place.clone(), since)),
+            place: Some((place.key.clone(), written_at)),
         }
     }
 
@@ -151,53 +180,70 @@ impl Waiter {
 }
 
 impl Drop for Waiter {
+    /// Deletes the key, unless a later call has [taken it over](Place::take_over).
     fn drop(&mut self) {
-        let Some((place, since)) = self.place.take() else {
+        let Some((key, written_at)) = self.place.take() else {
             return;
+        };
+        let is_unchanged = pb::Compare {
+            target: pb::compare::CompareTarget::Mod.into(),
+            target_union: Some(pb::compare::TargetUnion::ModRevision(written_at)),
+            ..created_at(&key, 0)
+        };
+        let withdrawal = pb::TxnRequest {
+            compare: vec![is_unchanged],
+            success: vec![delete_op(key)],
+            failure: Vec::new(),
         };
         let context = self.context.for_cleanup();
         self.context.tasks.spawn(async move {
-            if let Err(error) = withdraw(&context, &place.prefix, &place.key, since).await {
+            if let Err(error) = kv::txn(&context, withdrawal).await {
                 tracing::warn!(%error, "failed to delete a waiter's key; it remains until its lease ends");
             }
         });
     }
 }
 
-/// Deletes the `key` of a waiter that has left, which was created at revision `since`.
-///
-/// The client may already be asking again through another member, with the same key. A late deletion could
-/// then take away a lock that the client holds. So if the first deletion is not prompt, it is abandoned for
-/// one that spares the key once that is the oldest below `prefix`.
-async fn withdraw(
-    context: &ServiceContext,
-    prefix: &Bytes,
-    key: &Bytes,
-    since: i64,
-) -> Result<(), ClientError> {
-    let if_unchanged = |operation| pb::TxnRequest {
-        compare: vec![created_at(key, since)],
-        success: vec![operation],
-        failure: Vec::new(),
-    };
-    let at_once = kv::txn(context, if_unchanged(delete_op(key.clone())));
-    if let Ok(Ok(_)) = tokio::time::timeout(PROMPT, at_once).await {
-        return Ok(());
+/// A caller's key in its line.
+pub(super) struct Entry {
+    /// The header of the transaction that wrote or found the key.
+    pub header: Option<pb::ResponseHeader>,
+    /// The revision at which the key was created.
+    pub since: i64,
+    /// `None` if the key was the oldest then.
+    pub waiter: Option<Waiter>,
+}
+
+/// Writes the key of `place`, or takes it over if it exists. Without a `value`, it keeps the one that it has.
+pub(super) async fn enter(
+    context: &Arc<ServiceContext>,
+    place: &Place,
+    value: Option<Bytes>,
+) -> Result<Entry, ClientError> {
+    loop {
+        let read_owner = || range_op(oldest(&place.prefix));
+        let request = pb::TxnRequest {
+            compare: vec![created_at(&place.key, 0)],
+            success: vec![place.put(value.clone().unwrap_or_default()), read_owner()],
+            failure: vec![range_op(single(&place.key)), read_owner()],
+        };
+        let entered = kv::txn(context, request).await?;
+        let revision = revision_of(entered.header.as_ref());
+        let (since, written_at) = match pairs_read(&entered, 0).first().map(pair).transpose()? {
+            None => (revision, revision),
+            Some(own) => match place.take_over(context, &own, value.clone()).await? {
+                Some(written_at) => (own.create_revision, written_at),
+                None => continue,
+            },
+        };
+        let owner = pairs_read(&entered, 1).first().map(pair).transpose()?;
+        let waits = owner.is_some_and(|owner| owner.create_revision != since);
+        return Ok(Entry {
+            header: entered.header,
+            since,
+            waiter: waits.then(|| Waiter::new(context, place, written_at)),
+        });
     }
-    let is_oldest = pb::Compare {
-        range_end: end_of(prefix),
-        result: pb::compare::CompareResult::Greater.into(),
-        ..created_at(prefix, since - 1)
-    };
-    let unless_oldest = pb::request_op::Request::RequestTxn(pb::TxnRequest {
-        compare: vec![is_oldest],
-        success: Vec::new(),
-        failure: vec![delete_op(key.clone())],
-    });
-    let request = Some(unless_oldest);
-    kv::txn(context, if_unchanged(pb::RequestOp { request }))
-        .await
-        .map(drop)
 }
 
 /// Reads one key.
