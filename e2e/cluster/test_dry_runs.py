@@ -51,3 +51,11 @@ def test_an_unreadable_key_of_the_workstation_gets_a_warning(site):
     output = site.run(f"rm peer-ca.key archive.key; mkdir archive.key; {DRY_RUN}")
     expect("not checked for a copy of archive.key", output)
     assert "peer-ca.key" not in output
+
+
+def test_backups_are_not_encrypted_for_a_key_that_only_one_checkout_would_have(site):
+    command = f"{DRY_RUN} --set ETCD_AUTO_BACKUP_DIR=/var/lib/kelson/backups"
+    site.run("mv archive.key ../kept.key")
+    site.fails(command, "age-keygen -o")
+    site.run(f"{command} --set ETCD_ALLOW_PLAINTEXT_BACKUPS=true")
+    expect("ETCD_ARCHIVE_RECIPIENT", site.run(f"mv ../kept.key archive.key; {command}"))

@@ -152,4 +152,9 @@ async fn a_compare_with_an_unknown_enum_name_runs_no_branch() {
         let (head, _) = connection.exchange("POST /v3/kv/txn", &[], &txn).await;
         assert_eq!((head.status, cluster.client(0).get("k").await), (status, None));
     }
+    for order in ["", "0"] {
+        let range = format!(r#"{{"key":"aw==","sort_order":"{order}"}}"#);
+        let (head, _) = connection.exchange("POST /v3/kv/range", &[], &range).await;
+        assert_eq!(head.status, 200, "{order:?}");
+    }
 }

@@ -95,10 +95,15 @@ impl RevisionFlags {
                 // Several members would read the clock at different times, and so start at different
                 // revisions.
                 if cluster.members.len() > 1 {
+                    let alternative = match self.to_revision {
+                        Some(_) => "",
+                        None => {
+                            ". If no client has seen a change that the snapshot lacks, pass --keep-revision on every member instead"
+                        }
+                    };
                     return Err(CommandError::Failed(format!(
                         "the members must agree on a revision above all that clients have seen: pass \
-                         --new-revision={revision}, with this same value on every member. If no client has seen a \
-                         change that the snapshot lacks, pass --keep-revision on every member instead"
+                         --new-revision={revision}, with this same value on every member{alternative}"
                     )));
                 }
                 (

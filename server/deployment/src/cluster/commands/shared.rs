@@ -286,7 +286,17 @@ fn encrypt_new_backups(cluster: &mut Cluster, directory: &mut Directory) -> anyh
     if !cluster.sites.iter().any(|site| begins_plaintext(&site)) {
         return Ok(());
     }
+    let had_key = directory.has(ARCHIVE_KEY);
     let recipient = backup_key::recipient(directory)?;
+    // A pipeline would discard the new key with its checkout, and no backup could be restored.
+    if !had_key && directory.has(ARCHIVE_KEY) {
+        bail!(
+            "the backups of an encrypted member are encrypted too, but {ARCHIVE_KEY} is missing. Run 'age-keygen -o \
+             {}', and keep that file with the cluster directory. For unencrypted backups, set \
+             ETCD_ALLOW_PLAINTEXT_BACKUPS=true. Nothing was changed",
+            directory.show(ARCHIVE_KEY)
+        );
+    }
     // Also for the members that are unreachable now, because they share the archive.
     for member in cluster
         .sites

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use serde_json::Value;
+use time::OffsetDateTime;
 
 use super::manifest::{Manifest, PodName};
 use crate::host_migration::system::run;
@@ -89,7 +90,7 @@ impl Sandboxes {
             .filter(|id| created_at(id) >= replaced_at);
         sandboxes.any(|id| match newest_container(id) {
             Ok(Some(state)) if state != CREATED => state == "CONTAINER_EXITED",
-            Ok(_) => created_at(id).is_some_and(|time| SystemTime::now() >= time + limit),
+            Ok(_) => created_at(id).is_some_and(|time| OffsetDateTime::now_utc() >= time + limit),
             Err(_) => false,
         })
     }

@@ -95,8 +95,8 @@ pub(super) fn plan(
     }
     if let Some(archive) = Archive::of_member(&variables, &settings::read_files(directory, &model)?) {
         archive.plan_exports(directory)?;
-        notes.extend(missing_archive_key(directory, &variables));
     }
+    notes.extend(missing_archive_key(directory, &variables));
     Ok(())
 }
 
@@ -280,15 +280,15 @@ fn missing_ca_keys(directory: &Directory) -> anyhow::Result<Option<String>> {
     })
 }
 
-/// Returns what follows if the archive is encrypted for a key that the directory lacks.
+/// Returns what follows if the backups are encrypted for a key that the directory lacks.
 fn missing_archive_key(directory: &Directory, variables: &Variables) -> Option<String> {
     let recipients = variables.get(RECIPIENT)?;
     let has_key =
         backup_key::public_keys(directory).is_ok_and(|keys| keys.iter().any(|key| recipients.contains(key)));
     (!has_key).then(|| {
         format!(
-            "The archive is encrypted for a key that is not in {ARCHIVE_KEY}, and that no host has. Without \
-             that key, the archive CANNOT be restored. Copy the key into the cluster directory. Until then, \
+            "The backups are encrypted for a key that is not in {ARCHIVE_KEY}, and that no host has. Without \
+             that key, they CANNOT be restored. Copy the key into the cluster directory. Until then, \
              back up with snapshots."
         )
     })

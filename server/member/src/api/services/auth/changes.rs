@@ -118,7 +118,7 @@ async fn check_password_change(
         (Some(false), true) => Err(ClientError::other(
             Code::FailedPrecondition,
             "etcdserver: the user was added with --no-password, and cannot get a password; delete the user and add it \
-             again, or for root use `kelson reset-root-password`",
+             again, or, for root while auth is enabled, use `kelson reset-root-password`",
         )),
         (Some(true), false) => Err(ClientError::other(
             Code::InvalidArgument,

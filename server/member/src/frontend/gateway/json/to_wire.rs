@@ -163,18 +163,19 @@ impl<'a> Converter<'a> {
             Kind::Uint64 => scalar::integer(text).map(|value| self.varint(field, value)),
             Kind::String => scalar::string(text).map(|value| self.delimited(field, value.as_bytes())),
             Kind::Bytes => scalar::bytes(text).map(|value| self.delimited(field, &value)),
-            Kind::Enum(values) => match scalar::string(text) {
-                Some(name) => values
-                    .iter()
-                    .find(|(known, _)| known.eq_ignore_ascii_case(&name))
-                    .map(|&(_, number)| self.signed(field, number.into())),
-                None => scalar::integer::<i32>(text)
-                    .filter(|value| {
-                        !COMPARE_ENUMS.contains(&&*field.json_name)
-                            || values.iter().any(|(_, known)| known == value)
-                    })
-                    .map(|value| self.signed(field, value.into())),
-            },
+            Kind::Enum(values) => {
+                let is_compare = COMPARE_ENUMS.contains(&&*field.json_name);
+                let name = scalar::string(text);
+                let named = |name: &str| values.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+                let number = match name.as_deref() {
+                    Some("") if !is_compare => Some(0),
+                    Some(name) if let Some((_, number)) = named(name) => Some(*number),
+                    _ => scalar::integer::<i32>(text),
+                };
+                number
+                    .filter(|number| !is_compare || values.iter().any(|(_, known)| known == number))
+                    .map(|number| self.signed(field, number.into()))
+            }
         };
         written.ok_or_else(|| {
             let (kind, name) = (field.kind.name(), &field.json_name);
