@@ -58,4 +58,4 @@ def test_backups_are_not_encrypted_for_a_key_that_only_one_checkout_would_have(s
     site.run("mv archive.key ../kept.key")
     site.fails(command, "age-keygen -o")
     site.run(f"{command} --set ETCD_ALLOW_PLAINTEXT_BACKUPS=true")
-    expect("ETCD_ARCHIVE_RECIPIENT", site.run(f"mv ../kept.key archive.key; {command}"))
+    expect("will be encrypted", site.run(f"mv ../kept.key archive.key; {command}"))

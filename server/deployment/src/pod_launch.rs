@@ -176,10 +176,19 @@ impl Launch {
     }
 }
 
-/// Returns this process's own command line. The program keeps its name, which is `etcd` in the pod.
+/// Returns this process's own command line. The process keeps its name, which is `etcd` in the pod, and for
+/// which `PATH` may have another program or none.
 fn own_command() -> Command {
     let mut words = env::args_os();
-    let mut command = Command::new(words.next().unwrap_or_default());
+    let name = words.next().unwrap_or_default();
+    #[cfg(target_os = "linux")]
+    let program = <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(
+        rustix::param::linux_execfn().to_bytes(),
+    );
+    #[cfg(not(target_os = "linux"))]
+    let program = &name;
+    let mut command = Command::new(program);
+    command.arg0(&name);
     command.args(words);
     command
 }

@@ -1,6 +1,7 @@
 //! The `kelson.env` that a member with kubeadm's flags reads from beside its certificate.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use kelson_launcher::{Member, eventually};
@@ -49,7 +50,8 @@ async fn quotas(member: &Member, count: usize) -> Vec<u64> {
 async fn a_requested_restart_reads_the_file_again_and_any_other_stop_is_final() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut member, directory) = member(scratch.path());
-    member.start(Path::new(KELSON), &[]);
+    let mut command = member.command(Path::new(KELSON));
+    member.start_with(command.arg0("etcd"));
     member.ready().await;
     let restart = |text: &str| {
         write_settings(&directory, text);
