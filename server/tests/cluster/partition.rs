@@ -125,6 +125,14 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
         waiters.spawn(async move { service.lock(request).await });
         eventually("the waiter's key", async || is_queued(name).await).await;
     }
+    // Two calls share this key, and the one that stays has created it.
+    client.lock().lock(request("shared", holder)).await.unwrap();
+    let (mut service, shared) = (client.lock(), request("shared", lease));
+    let staying = tokio::spawn(async move { service.lock(shared).await });
+    eventually("the waiter's key", async || is_queued("shared").await).await;
+    let (mut service, shared) = (cluster.client(follower).lock(), request("shared", lease));
+    waiters.spawn(async move { service.lock(shared).await });
+    cluster.client(follower).put("after", "the second call").await;
     // The follower has applied all keys, so their callers wait.
     cluster.client(follower).revision().await;
 
@@ -137,10 +145,11 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
     })
     .await;
     waiters.shutdown().await;
-    for name in ["taken", "released"] {
+    for name in ["taken", "released", "shared"] {
         client.delete(&format!("{name}/{holder:x}")).await;
     }
     client.lock().lock(request("taken", lease)).await.unwrap();
+    staying.await.unwrap().unwrap();
     // The length of the fault, not a wait for anything.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.networks().heal(follower);
@@ -149,7 +158,7 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
         eventually("the withdrawal", async || !is_queued(name).await).await;
     }
     cluster.client(follower).put("after", "all withdrawals").await;
-    assert!(is_queued("taken").await);
+    assert!(is_queued("taken").await && is_queued("shared").await);
 }
 
 #[tokio::test]

@@ -302,6 +302,8 @@ async fn a_comment_that_hides_the_data_is_refused() {
 
     // A member that has run with that path keeps running.
     std::fs::create_dir_all(format!("{path}/member")).unwrap();
-    let mut daemon = Daemon::start(&Ports::free().flags(path.as_ref()), &[]);
+    let mut flags = Ports::free().flags(&data);
+    flags.retain(|flag| !flag.starts_with("--data-dir"));
+    let mut daemon = Daemon::start(&flags, &[("ETCD_DATA_DIR", path.into())]);
     daemon.line("ready to serve client requests").await;
 }

@@ -148,8 +148,12 @@ fn lacks_room_for_snapshot(opened: &Opened, environment: &Environment, config: &
         .size()
         .in_use
         .min(file_bytes.unwrap_or(u64::MAX));
-    DiskSpace::of(disk, &config.data_dir)
-        .is_some_and(|space| space.free_bytes < bytes + space.reserve_bytes())
+    // The raise empties the log.
+    let freed_bytes = match config.wal_dir {
+        None => opened.wal.reader().bytes_after(0),
+        Some(_) => 0,
+    };
+    DiskSpace::of(disk, &config.data_dir).is_some_and(|space| space.free_bytes + freed_bytes < bytes)
 }
 
 /// Returns the revision at which this member continues with its log up to `last`; `None` if it keeps its

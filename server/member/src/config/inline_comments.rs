@@ -25,12 +25,15 @@ pub fn warn(environment: &[(String, String)]) {
     }
 }
 
-/// Fails if a comment has turned the path of a member's data into `data_dir`, which has none.
-pub fn check_data_dir(data_dir: &Path) -> Result<(), String> {
-    let text = data_dir.to_string_lossy();
+/// Fails if a comment in `ETCD_DATA_DIR` hides the member's data.
+pub fn check_data_dir(environment: &[(String, String)]) -> Result<(), String> {
+    let Some((name, text)) = environment.iter().find(|(name, _)| name == "ETCD_DATA_DIR") else {
+        return Ok(());
+    };
+    let data_dir = Path::new(text);
     let intended = Path::new(text.split('#').next().unwrap_or_default().trim_end());
     let has_data = |directory: &Path| directory.join("member").is_dir();
-    match has_comment("ETCD_DATA_DIR", &text) && !has_data(data_dir) && has_data(intended) {
+    match has_comment(name, text) && !has_data(data_dir) && has_data(intended) {
         true => Err(format!(
             "the data directory {data_dir:?} seems to end with a comment, and the member's data is in {intended:?}; \
              move the comment to a line of its own"

@@ -157,4 +157,9 @@ async fn a_compare_with_an_unknown_enum_name_runs_no_branch() {
         let (head, _) = connection.exchange("POST /v3/kv/range", &[], &range).await;
         assert_eq!(head.status, 200, "{order:?}");
     }
+    let watch = r#"{"create_request":{"key":"aw==","filters":[""]}}"#;
+    assert_eq!(
+        connection.exchange("POST /v3/watch", &[], watch).await.0.status,
+        400
+    );
 }

@@ -11,7 +11,8 @@ use kelson_proto::v3electionpb::{
 };
 
 pub use super::observe::observe;
-use super::wait_queue::{self, Entry, Place};
+use super::turn;
+use super::wait_queue::{self, Place};
 use crate::api::services::{ServiceContext, kv};
 use crate::rpc::errors::ClientError;
 
@@ -30,21 +31,13 @@ async fn campaign_for(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, ClientError> {
     let place = Place::of(context, &request.name, request.lease).await?;
-    let Entry {
-        header,
-        since,
-        waiter,
-    } = wait_queue::enter(context, &place, Some(request.value)).await?;
-    if let Some(waiter) = waiter {
-        wait_queue::wait_for_turn(context, &place.prefix, since).await?;
-        waiter.has_turn();
-    }
+    let turn = turn::take(context, &place, Some(request.value)).await?;
     Ok(CampaignResponse {
-        header,
+        header: turn.entered,
         leader: Some(LeaderKey {
             name: request.name,
             key: place.key,
-            rev: since,
+            rev: turn.since,
             lease: place.lease,
         }),
     })

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use super::wait_queue::{self, Entry, Place};
+use super::turn;
+use super::wait_queue::Place;
 use crate::api::services::{ServiceContext, kv};
 use crate::rpc::errors::ClientError;
 
@@ -18,25 +19,9 @@ pub async fn lock(context: &Arc<ServiceContext>, request: LockRequest) -> Result
 
 async fn acquire(context: &Arc<ServiceContext>, request: LockRequest) -> Result<LockResponse, ClientError> {
     let place = Place::of(context, &request.name, request.lease).await?;
-    let Entry {
-        header,
-        since,
-        waiter,
-    } = wait_queue::enter(context, &place, None).await?;
-    let Some(waiter) = waiter else {
-        return Ok(LockResponse {
-            header,
-            key: place.key,
-        });
-    };
-    wait_queue::wait_for_turn(context, &place.prefix, since).await?;
-    let confirmed = kv::range(context, wait_queue::single(&place.key)).await?;
-    if confirmed.kvs.is_empty() {
-        return Err(ClientError::SessionExpired);
-    }
-    waiter.has_turn();
+    let turn = turn::take(context, &place, None).await?;
     Ok(LockResponse {
-        header: confirmed.header,
+        header: turn.confirmed.or(turn.entered),
         key: place.key,
     })
 }

@@ -4,4 +4,5 @@
 pub mod election;
 pub mod lock;
 mod observe;
+mod turn;
 mod wait_queue;

@@ -4,8 +4,6 @@
 //! other waiter watches for the deletion of the key just before its own. The queue uses the KV, Watch and
 //! Lease handlers, so it sees the same limits and responses as a client that runs the recipe itself.
 
-use std::sync::Arc;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{FutureExt, StreamExt};
 use kelson_proto::etcdserverpb as pb;
@@ -53,44 +51,6 @@ impl Place {
         })
     }
 
-    /// Takes over the key `own` of an earlier call, and returns the revision of its last change. It returns
-    /// `None` if the key is gone.
-    ///
-    /// That call may have left, and its member may have yet to withdraw it. Writing the key again voids that
-    /// withdrawal, which would otherwise take away a lock that the client holds. A key that never had to wait
-    /// has no withdrawal, and stays unchanged as in etcd.
-    async fn take_over(
-        &self,
-        context: &ServiceContext,
-        own: &KeyValue,
-        value: Option<Bytes>,
-    ) -> Result<Option<i64>, ClientError> {
-        let value = value.unwrap_or_else(|| own.value.clone());
-        let at_creation = pb::RangeRequest {
-            revision: own.create_revision,
-            ..oldest(&self.prefix)
-        };
-        // The read fails after a compaction.
-        if own.value == value
-            && let Ok(read) = kv::range(context, at_creation).await
-            && read
-                .kvs
-                .first()
-                .map(pair)
-                .transpose()?
-                .is_some_and(|first| first.key == self.key)
-        {
-            return Ok(Some(own.mod_revision));
-        }
-        let rewrite = pb::TxnRequest {
-            compare: vec![created_at(&self.key, own.create_revision)],
-            success: vec![self.put(value)],
-            failure: Vec::new(),
-        };
-        let written = kv::txn(context, rewrite).await?;
-        Ok(written.succeeded.then(|| revision_of(written.header.as_ref())))
-    }
-
     /// Writes the key.
     pub(crate) fn put(&self, value: Bytes) -> pb::RequestOp {
         put_op(self.key.clone(), value, self.lease)
@@ -112,7 +72,7 @@ fn hexadecimal(lease: i64) -> String {
 }
 
 /// The end of the range of all keys with this prefix; a prefix from [`prefix_of`] ends with a slash.
-fn end_of(prefix: &Bytes) -> Bytes {
+pub(super) fn end_of(prefix: &Bytes) -> Bytes {
     let mut end = BytesMut::from(&prefix[..]);
     if let Some(last) = end.last_mut() {
         *last += 1;
@@ -156,93 +116,6 @@ pub(super) fn delete_op(key: Bytes) -> pb::RequestOp {
                 ..Default::default()
             },
         )),
-    }
-}
-
-/// The place of a caller that waits. Dropped before [`Waiter::has_turn`], whatever the reason, it withdraws.
-pub(super) struct Waiter {
-    context: Arc<ServiceContext>,
-    /// Its key, and the revision of that key's last change.
-    place: Option<(Bytes, i64)>,
-}
-
-impl Waiter {
-    fn new(context: &Arc<ServiceContext>, place: &Place, written_at: i64) -> Self {
-        Self {
-            context: context.clone(),
-            place: Some((place.key.clone(), written_at)),
-        }
-    }
-
-    pub(super) fn has_turn(mut self) {
-        self.place = None;
-    }
-}
-
-impl Drop for Waiter {
-    /// Deletes the key, unless a later call has [taken it over](Place::take_over).
-    fn drop(&mut self) {
-        let Some((key, written_at)) = self.place.take() else {
-            return;
-        };
-        let is_unchanged = pb::Compare {
-            target: pb::compare::CompareTarget::Mod.into(),
-            target_union: Some(pb::compare::TargetUnion::ModRevision(written_at)),
-            ..created_at(&key, 0)
-        };
-        let withdrawal = pb::TxnRequest {
-            compare: vec![is_unchanged],
-            success: vec![delete_op(key)],
-            failure: Vec::new(),
-        };
-        let context = self.context.for_cleanup();
-        self.context.tasks.spawn(async move {
-            if let Err(error) = kv::txn(&context, withdrawal).await {
-                tracing::warn!(%error, "failed to delete a waiter's key; it remains until its lease ends");
-            }
-        });
-    }
-}
-
-/// A caller's key in its line.
-pub(super) struct Entry {
-    /// The header of the transaction that wrote or found the key.
-    pub header: Option<pb::ResponseHeader>,
-    /// The revision at which the key was created.
-    pub since: i64,
-    /// `None` if the key was the oldest then.
-    pub waiter: Option<Waiter>,
-}
-
-/// Writes the key of `place`, or takes it over if it exists. Without a `value`, it keeps the one that it has.
-pub(super) async fn enter(
-    context: &Arc<ServiceContext>,
-    place: &Place,
-    value: Option<Bytes>,
-) -> Result<Entry, ClientError> {
-    loop {
-        let read_owner = || range_op(oldest(&place.prefix));
-        let request = pb::TxnRequest {
-            compare: vec![created_at(&place.key, 0)],
-            success: vec![place.put(value.clone().unwrap_or_default()), read_owner()],
-            failure: vec![range_op(single(&place.key)), read_owner()],
-        };
-        let entered = kv::txn(context, request).await?;
-        let revision = revision_of(entered.header.as_ref());
-        let (since, written_at) = match pairs_read(&entered, 0).first().map(pair).transpose()? {
-            None => (revision, revision),
-            Some(own) => match place.take_over(context, &own, value.clone()).await? {
-                Some(written_at) => (own.create_revision, written_at),
-                None => continue,
-            },
-        };
-        let owner = pairs_read(&entered, 1).first().map(pair).transpose()?;
-        let waits = owner.is_some_and(|owner| owner.create_revision != since);
-        return Ok(Entry {
-            header: entered.header,
-            since,
-            waiter: waits.then(|| Waiter::new(context, place, written_at)),
-        });
     }
 }
 

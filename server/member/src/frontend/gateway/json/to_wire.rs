@@ -168,8 +168,10 @@ impl<'a> Converter<'a> {
                 let name = scalar::string(text);
                 let named = |name: &str| values.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
                 let number = match name.as_deref() {
-                    Some("") if !is_compare => Some(0),
                     Some(name) if let Some((_, number)) = named(name) => Some(*number),
+                    // In a list, etcd skips any other text, and the first value is no default.
+                    Some(_) if field.is_repeated => None,
+                    Some("") if !is_compare => Some(0),
                     _ => scalar::integer::<i32>(text),
                 };
                 number
