@@ -176,7 +176,7 @@ impl Drop for Waiter<'_> {
             for attempt in 1.. {
                 match kv::txn(&context, withdrawal.clone()).await {
                     Ok(_) => return,
-                    Err(error) if error.code() == Code::Unavailable && error != ClientError::Stopped && attempt < WITHDRAWAL_ATTEMPTS => {
+                    Err(error) if matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded) && error != ClientError::Stopped && attempt < WITHDRAWAL_ATTEMPTS => {
                         tokio::time::sleep(WITHDRAWAL_PAUSE).await;
                     }
                     Err(error) => return tracing::warn!(%error, "failed to delete a waiter's key; it remains until its lease ends"),
