@@ -69,7 +69,13 @@ fn an_enum_name_counts_in_any_case_and_an_unknown_one_is_refused() {
         let request = schema().rpc(&format!("/etcdserverpb.{path}")).unwrap().request();
         let convert = |value: &str| to_wire::convert(request, template.replace('@', value).as_bytes());
         assert_eq!(convert(&format!("{known:?}")), Ok(convert(number).unwrap()));
-        for unknown in [format!("{known}S"), String::new()].map(|name| format!("{name:?}")) {
+        let mut unknown_names = vec![format!("{known}S")];
+        // A compare and an item of a list have no default for an empty name to stand for.
+        match template.contains("compare") || template.contains("filters") {
+            true => unknown_names.push(String::new()),
+            false => assert_eq!(convert(r#""""#), convert("0")),
+        }
+        for unknown in unknown_names.iter().map(|name| format!("{name:?}")) {
             let error = convert(&unknown).unwrap_err();
             assert!(error.text().contains("invalid value for enum field"), "{error}");
             assert!(error.text().ends_with(&unknown), "{error}");
