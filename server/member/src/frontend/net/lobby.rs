@@ -36,6 +36,10 @@ const HELD_BYTES_MAX: usize = 16 * 1024;
 /// Time for which an HTTP/2 connection may stay open after its probe. The client must acknowledge its end.
 const GOAWAY_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// Time for which an HTTP/2 connection takes further requests after one for the status page. A browser
+/// repeats a refused request only twice, so one connection for each of the page's files can leave it empty.
+const PAGE_LOAD_TIME: Duration = Duration::from_secs(5);
+
 /// Whether `path` is served to `GET` requests, besides the status page.
 fn is_probe_path(path: &str) -> bool {
     is_health_path(path) || path == "/metrics"
@@ -124,6 +128,8 @@ impl<G: Grpc> Lobby<G> {
     /// then reach the member.
     async fn respond(self: &Arc<Self>, stream: Stream, read: BytesMut) {
         let (arrival, is_http2) = (Arc::new(stream.arrival()), read.starts_with(HTTP2_PREFACE));
+        let is_page =
+            first_request::method_and_path(&read).is_some_and(|(_, path)| self.is_status_page(&path));
         let has_request = CancellationToken::new();
         let (lobby, arrived) = (self.clone(), has_request.clone());
         let service = hyper::service::service_fn(move |request| {
@@ -135,9 +141,15 @@ impl<G: Grpc> Lobby<G> {
         let served = if is_http2 {
             let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let mut connection = std::pin::pin!(builder.serve_connection(stream, service));
-            match has_request.run_until_cancelled(connection.as_mut()).await {
-                Some(served) => served,
-                None => {
+            let is_done = async {
+                has_request.cancelled().await;
+                if is_page {
+                    let _ = tokio::time::timeout(PAGE_LOAD_TIME, self.opened()).await;
+                }
+            };
+            tokio::select! {
+                served = connection.as_mut() => served,
+                () = is_done => {
                     connection.as_mut().graceful_shutdown();
                     tokio::time::timeout(GOAWAY_WAIT_MAX, connection)
                         .await
