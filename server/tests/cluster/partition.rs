@@ -128,7 +128,8 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
     // Two calls share this key, and the one that stays has created it.
     client.lock().lock(request("shared", holder)).await.unwrap();
     let (mut service, shared) = (client.lock(), request("shared", lease));
-    let staying = tokio::spawn(async move { service.lock(shared).await });
+    let mut staying = tokio::task::JoinSet::new();
+    staying.spawn(async move { service.lock(shared).await });
     eventually("the waiter's key", async || is_queued("shared").await).await;
     let (mut service, shared) = (cluster.client(follower).lock(), request("shared", lease));
     waiters.spawn(async move { service.lock(shared).await });
@@ -149,7 +150,7 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
         client.delete(&format!("{name}/{holder:x}")).await;
     }
     client.lock().lock(request("taken", lease)).await.unwrap();
-    staying.await.unwrap().unwrap();
+    staying.join_all().await.remove(0).unwrap();
     // The length of the fault, not a wait for anything.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.networks().heal(follower);

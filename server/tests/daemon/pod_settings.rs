@@ -14,7 +14,7 @@ const READY: &str = "ready to serve client requests";
 /// never reads the certificate.
 fn member(scratch: &Path) -> (Member, PathBuf) {
     let certificates = scratch.join("pki/etcd");
-    fs::create_dir_all(&certificates).unwrap();
+    fs::create_dir_all(&certificates).expect("a directory");
     let files = [("cert", "crt"), ("key", "key")]
         .map(|(flag, extension)| format!("--{flag}-file={}/server.{extension}", certificates.display()));
     let member = Member::new(
@@ -26,8 +26,8 @@ fn member(scratch: &Path) -> (Member, PathBuf) {
 }
 
 fn write_settings(directory: &Path, text: &str) {
-    fs::create_dir_all(directory).unwrap();
-    fs::write(directory.join("kelson.env"), text).unwrap();
+    fs::create_dir_all(directory).expect("a directory");
+    fs::write(directory.join("kelson.env"), text).expect("to be written");
 }
 
 /// Returns the quota of each start in the member's log, once it has served `count` times.
@@ -42,7 +42,7 @@ async fn quotas(member: &Member, count: usize) -> Vec<u64> {
         .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let starts = lines.filter(|line| line["msg"] == "starting an etcd server");
     starts
-        .map(|line| line["quota-backend-bytes"].as_u64().unwrap())
+        .map(|line| line["quota-backend-bytes"].as_u64().expect("a quota"))
         .collect()
 }
 
