@@ -28,6 +28,8 @@ pub struct Browser {
     messages: BufReader<ChildStdout>,
     session: Value,
     last_id: u64,
+    /// The requests that Chromium has aborted because another test has changed a network interface.
+    aborted_requests: u64,
     /// Uncaught exceptions, dialogs and violations of the content security policy, so far.
     pub incidents: Vec<Value>,
     _profile: tempfile::TempDir,
@@ -73,6 +75,7 @@ impl Browser {
             process,
             session: Value::Null,
             last_id: 0,
+            aborted_requests: 0,
             incidents: Vec::new(),
             _profile: profile,
         };
@@ -107,6 +110,8 @@ impl Browser {
             if message["id"] == self.last_id {
                 return message["result"].take();
             }
+            let text = message["params"]["entry"]["text"].as_str().unwrap_or_default();
+            self.aborted_requests += u64::from(text.contains("ERR_NETWORK_CHANGED"));
             let is_script = ["Runtime.exceptionThrown", "Page.javascriptDialogOpening"].map(Value::from);
             if is_script.contains(&message["method"]) || message["params"]["entry"]["source"] == "security" {
                 self.incidents.push(message);
@@ -117,8 +122,14 @@ impl Browser {
     /// Loads `url`, and tries again while nothing listens there.
     pub async fn open(&mut self, url: &str) {
         eventually(url, async || {
+            let aborted_before = self.aborted_requests;
             let loaded = self.call("Page.navigate", json!({ "url": url })).await;
-            !loaded.is_null() && loaded["errorText"].is_null()
+            if loaded.is_null() || !loaded["errorText"].is_null() {
+                return false;
+            }
+            // A page whose script was aborted stays empty, so it is loaded again.
+            self.wait_until("document.readyState == 'complete'").await;
+            self.aborted_requests == aborted_before
         })
         .await;
     }
