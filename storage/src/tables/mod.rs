@@ -29,6 +29,7 @@ use crate::disk::Disk;
 use crate::error::Fault;
 use crate::limits::CacheBudget;
 use crate::revision::Revision;
+use crate::sys::budget;
 
 mod block;
 pub(crate) mod codec;
@@ -452,6 +453,26 @@ impl Tables {
             }
         }
         Ok(())
+    }
+
+    /// Reads the uncached leaves of `revisions`, which must be ascending, concurrently. redb would wait for one
+    /// after another. Only the thread that writes may call it.
+    ///
+    /// A deletion ends the newest commit's bulk reader. The reader is kept beyond that only after a miss,
+    /// because it keeps pages from being reused. Otherwise the next attempt follows the next durable write.
+    pub(crate) fn prefetch(&self, revisions: &[Revision]) -> Result<(), Fault> {
+        let kept = self.bulk.lock().durable.clone();
+        let commit = kept.unwrap_or_else(|| self.newest());
+        let (Some(reader), true) = (&commit.bulk, commit.engine.file.can_read_cached) else {
+            return Ok(());
+        };
+        let read = || reader.sizes(revisions, |_, _| ());
+        budget::without_waiting(read).unwrap_or_else(|_| {
+            let mut bulk = self.bulk.lock();
+            (bulk.durable, bulk.kept_commits) = (Some(Arc::clone(&commit)), BULK_KEPT_COMMITS);
+            drop(bulk);
+            read()
+        })
     }
 
     /// Returns the row of `revision`, whose table value in `newest` is `value`. A large row is read in bulk

@@ -76,6 +76,8 @@ pub(super) struct State {
     pub(super) bytes_written: u64,
     /// Bytes that calls have read from this disk alone.
     pub(super) bytes_read: u64,
+    /// The number of reads that were announced to this disk alone.
+    pub(super) reads_announced: u64,
     /// Decides which reads miss the page cache; `None` if the disk cannot tell what is cached.
     pub(super) page_cache_seed: Option<u64>,
     pub(super) failure: Option<Failure>,

@@ -110,6 +110,11 @@ impl FaultyDisk {
         self.state.lock().bytes_read
     }
 
+    /// The number of calls of [`DiskFile::read_ahead`].
+    pub fn reads_announced(&self) -> u64 {
+        self.state.lock().reads_announced
+    }
+
     /// Makes the `nth` call from now that changes the disk fail, counted from 1, of one sort or of all. Only
     /// that one: later calls succeed. A failing write leaves its first half; a failing sync loses what it
     /// should write.
@@ -339,6 +344,10 @@ impl DiskFile for FaultyFile {
             buffer.fill(0xa5);
         }
         Ok(is_cached)
+    }
+
+    fn read_ahead(&self, _bytes: std::ops::Range<u64>) {
+        self.disk.state.lock().reads_announced += 1;
     }
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {

@@ -12,8 +12,8 @@
 //! where the last finished compaction ended, and can be repeated after a crash because deletion is
 //! idempotent. The tombstones that the index file needs are left to a later pass; see [`super::tombstones`].
 //!
-//! The pass leaves read-ahead to the kernel. Announcing the next rows with `posix_fadvise` saves 40% of the
-//! reads, but costs about 20% more CPU time per row.
+//! The rows of each batch are prefetched while the page cache misses them. Doing so for every batch costs about
+//! 20% more CPU time per row.
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
@@ -123,6 +123,7 @@ impl Checkpointer {
             compaction.scan(&self.shared, self.generation, &captured.tables, &mut self.kept)?;
         } else {
             dead.deletes = compaction.dead_rows.take(COMPACTION_ROWS_PER_BATCH);
+            captured.tables.prefetch(&dead.deletes)?;
             let newest = captured.tables.newest();
             let rows = newest.rows_within_overflow(&dead.deletes, DELETED_OVERFLOW_BYTES_PER_STEP)?;
             compaction.dead_rows.put_back(dead.deletes.split_off(rows));
@@ -180,6 +181,7 @@ impl Compaction {
         MutexGuard::unlock_fair(state);
         match tombstones {
             Some(tombstones) => {
+                tables.prefetch(&tombstones)?;
                 let newest = tables.newest();
                 for revision in tombstones {
                     let is_tombstone = revision.main >= certain_from
@@ -267,9 +269,17 @@ impl Compaction {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
-    use crate::command::{Command, DeleteRange};
+    use crate::command::codec::encode_batch;
+    use crate::command::{Command, CommandId, DeleteRange, Proposal, Put};
+    use crate::disk::Disk;
+    use crate::limits::CacheBudget;
+    use crate::revision::LogPosition;
     use crate::store::tests::{Fixture, put};
+    use crate::store::{Store, StoreOptions};
+    use crate::testing::{FaultyDisk, Random};
 
     /// Everything that a compaction at `target` forgets. Links of another generation tell it nothing.
     fn forgotten(fixture: &Fixture, target: u64, generation: u64) -> (Vec<Revision>, Vec<(Bytes, Revision)>) {
@@ -289,6 +299,67 @@ mod tests {
         let dead_keys = compaction.dead_rows.take_keys(&deletes);
         assert!(deletes.is_sorted());
         (deletes, dead_keys)
+    }
+
+    /// On a cloud volume, reading one leaf after another makes a compaction take twice as long.
+    #[test]
+    fn each_batch_of_scattered_rows_is_prefetched_while_the_page_cache_misses() {
+        let disk = FaultyDisk::new();
+        disk.simulate_page_cache(1);
+        disk.create_directory("/d".as_ref()).unwrap();
+        let options = StoreOptions {
+            database: "/d/db".into(),
+            cache: CacheBudget::default(),
+        };
+        let mut store = Store::open(Arc::new(disk.clone()), options).unwrap();
+        let mut checkpointer = store.checkpointer();
+        let mut seq = 0;
+        let mut run = |command| {
+            seq += 1;
+            let id = CommandId {
+                origin: 1,
+                session: 1,
+                seq,
+            };
+            let batch = encode_batch(&[Proposal {
+                id,
+                low: seq,
+                command,
+            }]);
+            let at = LogPosition {
+                term: 1,
+                index: seq - 1,
+            };
+            store.apply_batch(at, &batch, &mut ()).unwrap();
+        };
+        // The dead rows of both batches lie in groups, with many leaves of live rows in between.
+        let (groups, group_rows) = (40, 2 * COMPACTION_ROWS_PER_BATCH as u64 / 40);
+        let mut random = Random::new(1);
+        for group in 0..groups {
+            (0..group_rows).for_each(|_| run(put("hot", "value")));
+            for number in 0..8 {
+                run(Command::Put(Put {
+                    key: format!("cold/{group}/{number}").into(),
+                    value: (0..3000).map(|_| random.number() as u8).collect(),
+                    ..Put::default()
+                }));
+            }
+        }
+        let revision = 1 + groups * (group_rows + 8);
+        run(Command::Compact {
+            revision: revision as i64,
+        });
+        checkpointer.step(true).unwrap();
+        let mut batches = 0;
+        while checkpointer.finished_compaction() < Some(revision) {
+            let before = disk.reads_announced();
+            checkpointer.step(false).unwrap();
+            if checkpointer.deleted_rows() > 0 {
+                batches += 1;
+                assert!(disk.reads_announced() > before, "batch {batches}");
+            }
+        }
+        assert_eq!(batches, 2);
     }
 
     /// A restore can make the revision higher by a billion, and compacts there.

@@ -9,6 +9,7 @@ use super::BlockFile;
 use crate::error::Fault;
 use crate::sys::{budget, throttle};
 use crate::tables::block::layout::{BLOCK_BYTES, block_offset, bytes_within, group_of, runs};
+use crate::tables::block::warming::ReadAhead;
 
 /// The largest gap between two wanted blocks that one read covers, in blocks. Reading the gap is cheaper than
 /// another call.
@@ -58,46 +59,38 @@ impl BlockFile {
         mut visit: impl FnMut(usize, &[u8]),
     ) -> Result<(), Fault> {
         self.check().map_err(|error| self.fault(error))?;
-        let mut at = 0;
         // A single range has no further reads to announce.
-        let mut tries_cache = self.must_not_wait() || (self.can_read_cached && wanted.len() > 1);
-        while let Some(first) = wanted.get(at) {
-            // Extend the read over the following ranges while they are near. It cannot cross a checksum page.
-            let mut run = first.clone();
-            let mut next = at + 1;
-            while let Some(blocks) = wanted.get(next)
-                && blocks.start >= run.end
-                && blocks.start - run.end <= SKIPPED_BLOCKS_MAX
-                && blocks.end - run.start <= RUN_BLOCKS_MAX
-                && group_of(blocks.end - 1) == group_of(run.start)
-            {
-                run.end = blocks.end;
-                next += 1;
-            }
+        let tries_cache = self.must_not_wait() || (self.can_read_cached && wanted.len() > 1);
+        let mut read_ahead = None;
+        for (run, places) in reads_of(wanted) {
             let length =
                 usize::try_from(run.end - run.start).map_or(usize::MAX, |blocks| blocks * BLOCK_BYTES);
-            if self.covers_blocks(run.start * BLOCK_BYTES as u64, length) {
-                buffer.resize(buffer.len().max(length), 0);
-                if tries_cache && !self.read_run_if_cached(run.start, &mut buffer[..length]) {
-                    if self.must_not_wait() {
-                        // Mutant: a row that is not cached counts as absent.
-                        if crate::mutant!("uncached-row-as-absent") {
-                            return Ok(());
-                        }
-                        return Err(budget::give_up(&self.path));
-                    }
-                    self.announce(&wanted[at..]);
-                    tries_cache = false;
-                }
-                if !tries_cache {
-                    self.read_run(run.start, &mut buffer[..length])
-                        .map_err(|error| self.fault(error))?;
-                }
-                for (place, blocks) in (at..).zip(&wanted[at..next]) {
-                    visit(place, &buffer[bytes_within(run.start, blocks)]);
-                }
+            if !self.covers_blocks(run.start * BLOCK_BYTES as u64, length) {
+                continue;
             }
-            at = next;
+            buffer.resize(buffer.len().max(length), 0);
+            let mut is_read = false;
+            if tries_cache && read_ahead.is_none() {
+                is_read = self.read_run_if_cached(run.start, &mut buffer[..length]);
+                if !is_read && self.must_not_wait() {
+                    // Mutant: a row that is not cached counts as absent.
+                    if crate::mutant!("uncached-row-as-absent") {
+                        return Ok(());
+                    }
+                    return Err(budget::give_up(&self.path));
+                }
+                read_ahead = (!is_read).then(|| self.announce(&wanted[places.start..]));
+            }
+            if let Some(read_ahead) = &mut read_ahead {
+                read_ahead.advance_to(block_offset(run.start));
+            }
+            if !is_read {
+                self.read_run(run.start, &mut buffer[..length])
+                    .map_err(|error| self.fault(error))?;
+            }
+            for place in places {
+                visit(place, &buffer[bytes_within(run.start, &wanted[place])]);
+            }
         }
         Ok(())
     }
@@ -122,14 +115,31 @@ impl BlockFile {
             })
     }
 
-    /// Lets the device read all of `wanted` concurrently.
-    fn announce(&self, wanted: &[Range<u64>]) {
-        let bytes = wanted
-            .chunk_by(|one, next| one.end == next.start)
-            .map(|adjacent| {
-                let (first, last) = (adjacent[0].start, adjacent[adjacent.len() - 1].end - 1);
-                block_offset(first)..block_offset(last) + BLOCK_BYTES as u64
-            });
-        self.warming.announce(&*self.file, bytes.collect());
+    /// Lets the device read `wanted` concurrently. That includes the gaps within each read, which would
+    /// otherwise be fetched one after another.
+    fn announce(&self, wanted: &[Range<u64>]) -> ReadAhead<'_> {
+        let bytes = reads_of(wanted)
+            .map(|(run, _)| block_offset(run.start)..block_offset(run.end - 1) + BLOCK_BYTES as u64);
+        self.warming.announce(&*self.file, bytes.collect())
     }
+}
+
+/// Groups the nearby ranges of `wanted`. Returns the blocks of each read, and the indexes of its ranges.
+fn reads_of(wanted: &[Range<u64>]) -> impl Iterator<Item = (Range<u64>, Range<usize>)> {
+    let mut next = 0;
+    std::iter::from_fn(move || {
+        let (mut run, first) = (wanted.get(next)?.clone(), next);
+        next += 1;
+        // A read cannot cross a checksum page.
+        while let Some(blocks) = wanted.get(next)
+            && blocks.start >= run.end
+            && blocks.start - run.end <= SKIPPED_BLOCKS_MAX
+            && blocks.end - run.start <= RUN_BLOCKS_MAX
+            && group_of(blocks.end - 1) == group_of(run.start)
+        {
+            run.end = blocks.end;
+            next += 1;
+        }
+        Some((run, first..next))
+    })
 }

@@ -10,16 +10,20 @@
 //! the WAL. So it takes the turns itself, and adds its own reads to each of them.
 //!
 //! There is no pass if the file does not fit into memory, because the pass would evict what it has read.
+//! Without a pass, a large lookup keeps about one turn of its own reads in flight; see [`ReadAhead`].
+
+mod read_ahead;
 
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+pub(in crate::tables) use self::read_ahead::ReadAhead;
 use crate::disk::DiskFile;
 
 /// Bytes that the pass reads with one request. Amazon's and Azure's volumes count a larger one as several.
@@ -54,6 +58,8 @@ pub(in crate::tables) struct Warming {
     /// The number of lookups that take turns, or wait for one.
     lookups: AtomicUsize,
     lookup_ended: Condvar,
+    /// The operations that a lookup without a pass keeps in flight. Each one continues with the last one's.
+    lookup_operations: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -86,6 +92,7 @@ impl Warming {
             is_active: AtomicBool::new(false),
             lookups: AtomicUsize::new(0),
             lookup_ended: Condvar::new(),
+            lookup_operations: AtomicU64::new(SMALL_LOOKUP_READS_MAX as u64),
         })
     }
 
@@ -137,10 +144,17 @@ impl Warming {
         }
     }
 
-    /// Lets the device read all of `wanted` concurrently, because one read after another would wait for each
-    /// in turn. `wanted` must be ascending. During a pass, it may return only after those reads have ended.
-    pub(in crate::tables) fn announce(&self, file: &dyn DiskFile, mut wanted: Vec<Range<u64>>) {
-        if wanted.len() > SMALL_LOOKUP_READS_MAX && self.is_active.load(Ordering::Relaxed) {
+    /// Lets the device read `wanted` concurrently, because one read after another would wait for each in turn.
+    /// `wanted` must be ascending. During a pass, it may return only after those reads have ended. The caller
+    /// tells the result about each of its reads.
+    pub(in crate::tables) fn announce<'a>(
+        &'a self,
+        file: &'a dyn DiskFile,
+        mut wanted: Vec<Range<u64>>,
+    ) -> ReadAhead<'a> {
+        if wanted.len() <= SMALL_LOOKUP_READS_MAX {
+            wanted.drain(..).for_each(|bytes| file.read_ahead(bytes));
+        } else if self.is_active.load(Ordering::Relaxed) {
             self.lookups.fetch_add(1, Ordering::Relaxed);
             let mut pass = self.pass.lock();
             while pass.is_some() && !wanted.is_empty() {
@@ -150,7 +164,7 @@ impl Warming {
             self.lookups.fetch_sub(1, Ordering::Relaxed);
             self.lookup_ended.notify_one();
         }
-        wanted.into_iter().for_each(|bytes| file.read_ahead(bytes));
+        ReadAhead::new(file, wanted, &self.lookup_operations)
     }
 
     /// Takes a turn of the pass, and then lets each waiting thread take one.

@@ -157,15 +157,27 @@ fn a_large_lookup_gets_its_pages_without_filling_the_queue_and_advances_the_pass
 }
 
 #[test]
-fn a_small_lookup_and_one_without_a_pass_read_only_their_own_pages() {
-    for (count, has_pass) in [(SMALL_LOOKUP_READS_MAX as u64, true), (1000, false)] {
-        let (file, warming) = (Recorder::new(Some(0..1024 * MIB), u64::MAX), Warming::new());
-        if has_pass {
-            warming.begin(&file, Vec::new()).unwrap();
-        }
-        warming.announce(&file, pages(count, 1000 * MIB));
-        assert_eq!(*file.announced.lock(), pages(count, 1000 * MIB));
+fn a_small_lookup_submits_its_own_pages_at_once_even_during_a_pass() {
+    let (file, warming) = (Recorder::new(Some(0..1024 * MIB), u64::MAX), Warming::new());
+    warming.begin(&file, Vec::new()).unwrap();
+    let wanted = pages(SMALL_LOOKUP_READS_MAX as u64, 1000 * MIB);
+    warming.announce(&file, wanted.clone());
+    assert_eq!(*file.announced.lock(), wanted);
+}
+
+#[test]
+fn without_a_pass_a_large_lookup_stays_ahead_of_its_reads_without_filling_the_queue() {
+    let (file, warming) = (Recorder::new(Some(0..1024 * MIB), u64::MAX), Warming::new());
+    let wanted = pages(1000, 1000 * MIB);
+    let mut read_ahead = warming.announce(&file, wanted.clone());
+    for (place, bytes) in wanted.iter().enumerate() {
+        read_ahead.advance_to(bytes.start);
+        let least = wanted.len().min(place + 1 + OPERATIONS_MIN as usize / 2);
+        assert!(file.announced.lock().len() >= least, "at read {place}");
+        file.read_exact_at(&mut [], bytes.start).unwrap();
     }
+    assert_eq!(*file.announced.lock(), wanted);
+    assert!(file.in_flight.lock().1 <= OPERATIONS_MAX);
 }
 
 #[test]
@@ -176,7 +188,12 @@ fn lookups_get_their_pages_while_the_pass_is_stopped_and_the_file_is_released() 
         let thread = warming.start(file.clone(), Vec::new()).unwrap();
         std::thread::scope(|scope| {
             for _ in 0..3 {
-                scope.spawn(|| warming.announce(&*file, pages(64, 64 * MIB)));
+                scope.spawn(|| {
+                    let mut read_ahead = warming.announce(&*file, pages(64, 64 * MIB));
+                    for bytes in pages(64, 64 * MIB) {
+                        read_ahead.advance_to(bytes.start);
+                    }
+                });
             }
             drop(thread);
         });

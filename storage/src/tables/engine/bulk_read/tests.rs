@@ -339,3 +339,23 @@ fn a_read_that_must_not_wait_returns_its_row_or_gives_up() {
     }
     assert!((1..model.len()).contains(&hits), "{hits} reads were cached");
 }
+
+#[test]
+fn a_prefetch_keeps_the_reader_beyond_a_deletion_only_after_a_miss() {
+    // The reader has a copy of the last leaf, so the last row cannot miss.
+    for (first, misses) in [(2, true), (199, false)] {
+        let disk = crate::testing::FaultyDisk::new();
+        disk.simulate_page_cache(1);
+        crate::disk::Disk::create_directory(&disk, "/snap".as_ref()).unwrap();
+        let tables = Tables::open(Arc::new(disk.clone()), "/snap/db".as_ref(), 1 << 20).unwrap();
+        let model: Model = (2..200)
+            .map(|main| (Revision::new(main, 0), row(main, 2_500)))
+            .collect();
+        write(&tables, &model, Vec::new(), true);
+        let deletes = Vec::from_iter((first..200).step_by(8).map(|main| Revision::new(main, 0)));
+        tables.prefetch(&deletes).unwrap();
+        assert_eq!(disk.reads_announced() > 0, misses);
+        write(&tables, &Model::new(), deletes, false);
+        assert_eq!(tables.bulk.lock().durable.is_some(), misses);
+    }
+}
