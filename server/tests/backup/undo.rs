@@ -177,11 +177,18 @@ async fn an_object_is_deleted_only_without_finalizers_and_dependents() {
 async fn owners_are_written_first_and_several_transactions_wait_for_the_controller_manager() {
     const LEASE: &str = "/registry/leases/kube-system/kube-controller-manager";
     let scratch = tempfile::tempdir().unwrap();
-    let (member, client) = single(scratch.path(), &kelson()).await;
+    let [mut member] = cluster(scratch.path(), "m");
+    member.start(&kelson(), &["--max-request-bytes=50000"]);
+    member.ready().await;
+    let client = Client::of(&member).await;
     let key = |name: &str| format!("/registry/configmaps/shop/{name}");
     client
         .put("/registry/namespaces/shop", &object(json!({"uid": "0"})), 0)
         .await;
+    for name in ["large-1", "large-2"] {
+        let large = object(json!({"annotations": {"a": "x".repeat(30_000)}}));
+        client.put(&key(name), &large, 0).await;
+    }
     // The dependent is older than the owner that has adopted it.
     client.put(&key("dependent"), &owned_by("owner", "2"), 0).await;
     for number in 0..130 {
@@ -211,6 +218,10 @@ async fn owners_are_written_first_and_several_transactions_wait_for_the_controll
     };
     let attempts = async {
         let error = put_back("--namespace shop".to_owned()).await.unwrap_err();
+        assert!(error.contains("is renewing its lease"), "{error}");
+        // Only the member's refusal shows that these two do not fit into one transaction.
+        let both = format!("--exact {} --exact {}", key("large-1"), key("large-2"));
+        let error = put_back(both).await.unwrap_err();
         assert!(error.contains("is renewing its lease"), "{error}");
         put_back(format!("--exact {}", key("0")))
             .await

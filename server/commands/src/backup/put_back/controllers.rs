@@ -15,10 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// `--leader-elect-renew-deadline`, after which a controller manager that has not renewed its Lease exits.
 const POLLS: u32 = 40;
 
-/// Checks the cluster in which `changes` are about to be made.
+/// Checks the cluster in which `changes` are about to be made, in several transactions.
 pub(super) fn check(changes: &[&Step], root: &Root, cluster: &mut Cluster, findings: &mut Findings) {
-    let is_atomic = cluster.batch_length(changes.iter().map(|step| step.bytes)) >= changes.len();
-    if is_atomic || !changes.iter().any(|step| root.contains(&step.key)) {
+    if !changes.iter().any(|step| root.contains(&step.key)) {
         return;
     }
     match is_renewed(&root.controller_manager_lease(), cluster) {

@@ -87,38 +87,45 @@ impl Job {
         let Plan {
             merge,
             steps,
-            mut findings,
+            findings,
             conflicts,
             repeat,
         } = plan;
         let changes = order::of_changes(steps, merge, &self.root)?;
-        // This check takes seconds, and a dry run is fine while the controllers run.
-        if self.should_write && !self.is_forced && conflicts.is_none() && findings.hazards.is_empty() {
-            controllers::check(&changes, &self.root, cluster, &mut findings);
-        }
         drop(spinner);
-        for finding in findings.warnings.iter().chain(&findings.hazards) {
-            say(&format!("warning: {finding}\n"));
-        }
-        let hazards = if self.is_forced { 0 } else { findings.hazards.len() };
+        let verdict = self.report(&findings);
         if let Some(why) = conflicts {
             return Err(CommandError::Failed(format!("nothing was written; {why}")));
         }
-        if hazards > 0 {
-            let warnings = if hazards == 1 {
-                "warning".to_owned()
-            } else {
-                format!("{hazards} warnings")
-            };
-            return Err(CommandError::Failed(format!(
-                "nothing was written because of the last {warnings}; follow the advice there, or give --force once you have \
-                 ruled the harm out"
-            )));
+        verdict?;
+        if !self.should_write {
+            return Ok(Vec::new());
         }
-        match self.should_write {
-            true => plan::write(merge, &changes, cluster, repeat),
-            false => Ok(Vec::new()),
+        // This check takes seconds, and a dry run is fine while the controllers run.
+        plan::write(merge, &changes, cluster, repeat, |cluster| {
+            let mut findings = Findings::new(findings.keep);
+            if !self.is_forced {
+                controllers::check(&changes, &self.root, cluster, &mut findings);
+            }
+            self.report(&findings)
+        })
+    }
+
+    /// Prints `findings`, and fails if one of them forbids the write.
+    fn report(&self, findings: &Findings) -> Result<(), CommandError> {
+        for finding in findings.warnings.iter().chain(&findings.hazards) {
+            say(&format!("warning: {finding}\n"));
         }
+        let warnings = match findings.hazards.len() {
+            _ if self.is_forced => return Ok(()),
+            0 => return Ok(()),
+            1 => "warning".to_owned(),
+            hazards => format!("{hazards} warnings"),
+        };
+        Err(CommandError::Failed(format!(
+            "nothing was written because of the last {warnings}; follow the advice there, or give --force once you have \
+             ruled the harm out"
+        )))
     }
 
     /// Adds the warnings and hazards of writing `plan` to its findings.

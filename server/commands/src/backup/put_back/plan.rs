@@ -172,17 +172,27 @@ pub(super) fn compare(
 
 /// Carries out `steps` in their order, each guarded by what the plan has seen. Returns the revision of each
 /// transaction. `repeat` tells the user how to continue after a failure.
+///
+/// If the steps need several transactions, `check_split` runs before the first one. Only the member's refusal
+/// of a transaction shows that its limits are lower than the defaults.
 pub(super) fn write(
     merge: &Merge,
     steps: &[&Step],
     cluster: &mut Cluster,
     repeat: &str,
+    check_split: impl FnOnce(&mut Cluster) -> Result<(), CommandError>,
 ) -> Result<Vec<u64>, CommandError> {
     let mut bar = progress::bar("writing", steps.iter().map(|step| step.bytes as u64).sum());
+    let mut check_split = Some(check_split);
     let (mut written_keys, mut done_bytes, mut revisions) = (0, 0, Vec::new());
     while written_keys < steps.len() {
         let remaining_steps = &steps[written_keys..];
         let batch = &remaining_steps[..cluster.batch_length(remaining_steps.iter().map(|step| step.bytes))];
+        if batch.len() < steps.len()
+            && let Some(check) = check_split.take()
+        {
+            check(cluster)?;
+        }
         let writes = batch.iter().map(|step| {
             Ok(GuardedWrite {
                 key: step.key.clone(),
