@@ -158,6 +158,16 @@ impl Issued {
         self.certificates.iter().map(|entry| entry.common_name.as_str())
     }
 
+    /// Returns the common name of each certificate that may be in use: it is neither revoked nor expired.
+    pub(super) fn valid_names(&self, is_revoked: impl Fn(&[u8]) -> bool) -> impl Iterator<Item = &str> {
+        let now = now().unix_timestamp();
+        let is_valid = move |entry: &&Entry| {
+            entry.details.as_ref().is_none_or(|details| details.expiry > now)
+                && !entry.serial().is_ok_and(|serial| is_revoked(&serial))
+        };
+        (self.certificates.iter().filter(is_valid)).map(|entry| entry.common_name.as_str())
+    }
+
     /// Notes that another program may have issued certificates until now.
     pub(super) fn mark_incomplete(&mut self) {
         self.incomplete_until = Some((now() + VALIDITY).unix_timestamp());

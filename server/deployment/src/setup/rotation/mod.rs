@@ -264,13 +264,16 @@ impl Rotation {
         Ok(clients.into_iter().map(|client| client.stem).collect())
     }
 
-    /// Returns the common names of those clients.
-    pub(crate) fn new_client_names(&self, directory: &Directory) -> anyhow::Result<BTreeSet<String>> {
+    /// Returns the common names of those clients, and of the others that have a valid certificate. Their files
+    /// may have been moved to their hosts, or be in another copy of the directory.
+    pub(crate) fn client_names(&self, directory: &Directory) -> anyhow::Result<BTreeSet<String>> {
         let clients = clients::of(directory, &self.new_ca(directory, CLIENT_CA)?.certificate)?;
-        Ok(clients
+        let (record, revocation_list) = (issued_record(directory)?, Revoked::read(directory)?);
+        let recorded = record.valid_names(|serial| revocation_list.has_serial(serial));
+        let present = clients
             .iter()
-            .map(|client| bounded(client.certificate.common_name()))
-            .collect())
+            .map(|client| bounded(client.certificate.common_name()));
+        Ok(present.chain(recorded.map(bounded)).collect())
     }
 
     /// Returns the time since the rotation began.
@@ -390,10 +393,7 @@ impl Rotation {
             return Ok(());
         }
         // A directory that `pull` has written knows its clients only from the machines' record.
-        let record = directory.read_if_present(clients::FILE)?;
-        let record = record
-            .and_then(|contents| Issued::parse(&contents))
-            .unwrap_or_default();
+        let record = issued_record(directory)?;
         for name in record.common_names() {
             let has_files = ["crt", "key"]
                 .iter()
@@ -444,6 +444,12 @@ impl Rotation {
         Revoked::hand_over(directory, &authority)?;
         Issued::default().write(directory, &authority)
     }
+}
+
+/// Returns the directory's record of the issued certificates, which is empty if the file is unusable.
+fn issued_record(directory: &Directory) -> anyhow::Result<Issued> {
+    let contents = directory.read_if_present(clients::FILE)?;
+    Ok(contents.as_deref().and_then(Issued::parse).unwrap_or_default())
 }
 
 /// Returns the new client CA and the stage of the last line about a rotation in `log`.

@@ -160,3 +160,26 @@ fn an_unreadable_bundle_is_not_taken_for_one_without_other_cas() {
     std::fs::create_dir(&bundle).unwrap();
     assert!(Rotation::bundles_with_other_cas(&Directory::open(scratch.path()).unwrap()).is_err());
 }
+
+#[test]
+fn a_client_whose_files_have_left_the_directory_still_counts_unless_it_is_revoked() {
+    let scratch = tempfile::tempdir().unwrap();
+    let root = scratch.path();
+    run("init", root, &["m1=10.0.0.1"]).unwrap();
+    for name in ["app", "moved", "gone"] {
+        run("certs client", root, &[name]).unwrap();
+    }
+    run("certs revoke", root, &["gone"]).unwrap();
+    for file in ["moved.crt", "moved.key"] {
+        std::fs::remove_file(root.join(file)).unwrap();
+    }
+    let rotation = Rotation {
+        number: 1,
+        stage: Stage::Applications,
+    };
+    let mut directory = Directory::open(root).unwrap();
+    rotation.plan(&mut directory).unwrap();
+    directory.commit().unwrap();
+    let names = rotation.client_names(&Directory::open(root).unwrap()).unwrap();
+    assert_eq!(Vec::from_iter(names), ["app", "moved", "root"]);
+}

@@ -176,7 +176,7 @@ fn check_clients(
     let mut lines = evidence::former_clients(&reports, rotation.is_former_issuer(directory)?);
     lines.extend(evidence::unlisted_clients(
         &reports,
-        &rotation.new_client_names(directory)?,
+        &rotation.client_names(directory)?,
         rotation.age(directory)?,
     ));
     if lines.is_empty() || is_forced {
