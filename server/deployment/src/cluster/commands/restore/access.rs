@@ -15,6 +15,9 @@ use kelson_member::frontend::status_page::report::Report;
 /// The role that allows everything.
 const ROOT: &str = "root";
 
+/// A member does not reveal the hashes of passwords, so a changed one cannot be detected.
+const OLD_PASSWORDS_WARNING: &str = "Users get the passwords that they had in the snapshot. Repeat any later change of a password afterwards.";
+
 /// Most users or differences that a message lists.
 const LISTED_MAX: usize = 20;
 
@@ -186,7 +189,7 @@ pub(super) enum Comparison {
     Harmless,
     /// The rights that clients gain, as a list.
     Weaker(String),
-    /// No member can list its users. The text describes those of the backup, as a sentence.
+    /// The users or their passwords cannot be compared. The text says what returns, as a sentence.
     Unknown(String),
 }
 
@@ -216,7 +219,7 @@ pub(super) fn compare(backup: &Access, cluster: &Cluster) -> Comparison {
         .ask_serving_member(Access::of_member)
         .map(|present| backup.gains_over(&present))
     {
-        Some(gains) if gains.is_empty() => Comparison::Harmless,
+        Some(gains) if gains.is_empty() => Comparison::Unknown(OLD_PASSWORDS_WARNING.to_owned()),
         Some(gains) => Comparison::Weaker(listed(&gains, "; ")),
         None => Comparison::Unknown(format!(
             "No member can list its users. The snapshot brings back these, with their roles and passwords of that time: {}.",
