@@ -1,4 +1,4 @@
-//! Which elections show that a cluster is unstable. `kelson doctor` and the metric behind the alert
+//! Which elections show that a cluster is unstable. The status report and the metric behind the alert
 //! `KelsonFrequentElections` count the same ones.
 
 use std::time::Duration;
@@ -11,6 +11,6 @@ const PLANNED: [&str; 5] = ["startup", "requested", "shutdown", "removal", "prio
 
 /// Whether an election of `age`, whose reason has the label `reason`, was a recent and unplanned change of
 /// the leader.
-pub fn is_recent_failover(reason: &str, has_former_leader: bool, age: Duration) -> bool {
+pub(crate) fn is_recent_failover(reason: &str, has_former_leader: bool, age: Duration) -> bool {
     has_former_leader && !PLANNED.contains(&reason) && age <= WINDOW
 }

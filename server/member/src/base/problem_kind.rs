@@ -122,6 +122,9 @@ problem_kinds! {
          docs/recovery/replace-member.md.";
     QuorumAtRisk: "quorum_at_risk", Advice, "docs/recovery/member-down.md",
         "Bring the unreachable voters back before you restart or upgrade any other voter.";
+    Elections: "elections", Fault, "docs/operations.md#when-a-leader-steps-down",
+        "Check the disks, CPU limits and links of the former leaders, which the status page and `kelson \
+         status` list.";
     Lag: "lag", Fault, "docs/operations.md#slow-disks-and-long-links",
         "Check its disk, its CPU and its link to the leader.";
     Quota: "quota", Advice, "docs/operations.md#quota",

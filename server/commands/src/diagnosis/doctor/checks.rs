@@ -3,18 +3,16 @@
 //! backups. No I/O.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
+use super::check::Check;
 use super::endpoint::endpoint_remedy;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 use super::survey::{ClusterReports, Waiting};
 use kelson_member::base::dial_cause::TOO_OLD_REMEDY;
-use kelson_member::base::elections::is_recent_failover;
 use kelson_member::base::problem_kind::ProblemKind;
 use kelson_member::base::version::{KELSON_VERSION, is_too_old};
-use kelson_member::frontend::http::wait;
 use kelson_member::frontend::status_page::report::{Listener, Member, Problem, Report};
 use kelson_member::frontend::status_page::units::{micros, seconds};
 
@@ -29,9 +27,6 @@ const DISTANT_ROUND_TRIP_US: u64 = 350_000;
 /// Number of uncompacted revisions that triggers a finding. The threshold is ten times higher after the first
 /// compaction.
 const HISTORY_REVISIONS: u64 = 100_000;
-/// Unplanned elections within 15 minutes that are a fault. The alert `KelsonFrequentElections` has the same
-/// threshold.
-const ELECTIONS_MAX: usize = 4;
 /// Age from which the newest backup is old, in seconds.
 const BACKUP_SECONDS: u64 = 25 * 3600;
 
@@ -45,7 +40,6 @@ pub(super) fn advice(side: &Side<'_>, survey: &ClusterReports) -> Vec<Finding> {
         let listeners = report.listeners.iter();
         findings.extend(listeners.filter_map(|listener| exposure(report, listener)));
     }
-    findings.extend(side.reports.iter().find_map(|report| elections(report)));
     findings.extend(compaction(head));
     findings.extend(kubernetes_compaction(&side.reports));
     findings.extend(versions(side, survey));
@@ -60,7 +54,7 @@ pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
     let endpoints = survey.failed_endpoints.iter().map(|(url, cause)| {
         Finding::new(
             Fault,
-            "endpoint",
+            Check::ENDPOINT,
             None,
             format!("{url} gave no report: {cause}."),
             endpoint_remedy(cause),
@@ -78,7 +72,7 @@ pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
             member.name
         );
         let remedy = "Add a URL that reaches it to --endpoints, or correct its --advertise-client-urls.";
-        Finding::new(Advice, "unchecked", Some(&member.id), text, remedy)
+        Finding::new(Advice, Check::UNCHECKED, Some(&member.id), text, remedy)
     });
     endpoints.chain(members).collect()
 }
@@ -92,7 +86,7 @@ pub(super) fn twins(survey: &ClusterReports) -> Vec<Finding> {
             "{one} and {other} have the same member id, but separate data. Each was first started alone with the same settings, \
              or one runs on a copy of the other's data."
         );
-        Finding::new(Fault, "split", None, text, remedy)
+        Finding::new(Fault, Check::SPLIT, None, text, remedy)
     });
     findings.collect()
 }
@@ -119,7 +113,7 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
         wait.reason,
         peers.collect::<String>()
     );
-    Finding::new(Fault, "waiting", member_id.as_deref(), text, remedy).with_link(wait::LINK)
+    Finding::new(Fault, Check::WAITING, member_id.as_deref(), text, remedy)
 }
 
 fn latencies(report: &Report) -> Vec<Finding> {
@@ -146,7 +140,7 @@ fn latencies(report: &Report) -> Vec<Finding> {
                 );
                 Finding::new(
                     Advice,
-                    "disk_latency",
+                    Check::DISK_LATENCY,
                     id,
                     text,
                     "Give it an SSD of its own, or put --wal-dir on one.",
@@ -166,7 +160,13 @@ fn latencies(report: &Report) -> Vec<Finding> {
                     member.name,
                     micros(time)
                 );
-                Finding::new(Advice, "slow_link", None, text, &slow_link_remedy(report, member))
+                Finding::new(
+                    Advice,
+                    Check::SLOW_LINK,
+                    None,
+                    text,
+                    &slow_link_remedy(report, member),
+                )
             }));
         }
     }
@@ -223,32 +223,11 @@ fn exposure(report: &Report, listener: &Listener) -> Option<Finding> {
     let text = format!("Member {} at {} {what}.", report.name, listener.url);
     Some(Finding::new(
         Advice,
-        "open_port",
+        Check::OPEN_PORT,
         Some(&report.member_id),
         text,
         remedy,
     ))
-}
-
-fn elections(report: &Report) -> Option<Finding> {
-    let unplanned: Vec<_> = report
-        .elections
-        .iter()
-        .filter(|election| {
-            let age = Duration::from_millis(report.time_ms.saturating_sub(election.time_ms));
-            is_recent_failover(&election.reason, election.former_leader_id.is_some(), age)
-        })
-        .collect();
-    (unplanned.len() >= ELECTIONS_MAX).then(|| {
-        let text = format!(
-            "The leader has changed {} times in 15 minutes; the last time: {}.",
-            unplanned.len(),
-            unplanned[0].text
-        );
-        let remedy =
-            "Check the disks, CPU limits and links of the former leaders, which `kelson status` lists.";
-        Finding::new(Fault, "elections", None, text, remedy)
-    })
 }
 
 fn compaction(report: &Report) -> Option<Finding> {
@@ -262,7 +241,7 @@ fn compaction(report: &Report) -> Option<Finding> {
         let text = format!("{history} revisions of history are not compacted, and take memory and quota.");
         let remedy =
             "Set or shorten --auto-compaction-retention, unless a client such as kube-apiserver compacts.";
-        Finding::new(Advice, "compaction", None, text, remedy)
+        Finding::new(Advice, Check::COMPACTION, None, text, remedy)
     })
 }
 
@@ -275,7 +254,7 @@ fn kubernetes_compaction(reports: &[&Report]) -> Option<Finding> {
     let text = "Kubernetes uses this cluster. If history fills the quota, kube-apiserver can no longer compact, and stays read-only.";
     let advice = Finding::new(
         Advice,
-        "compact_near_quota",
+        Check::COMPACT_NEAR_QUOTA,
         None,
         text.to_owned(),
         "Start all members with --compact-near-quota.",
@@ -296,7 +275,7 @@ fn versions(side: &Side<'_>, survey: &ClusterReports) -> Option<Finding> {
             "Members of cluster {} run Kelson {version}, which cannot share a cluster with {KELSON_VERSION}.",
             side.head().cluster_id
         );
-        return Some(Finding::new(Advice, "versions", None, text, TOO_OLD_REMEDY));
+        return Some(Finding::new(Advice, Check::VERSIONS, None, text, TOO_OLD_REMEDY));
     }
     (versions.len() > 1).then(|| {
         let text = format!(
@@ -306,7 +285,7 @@ fn versions(side: &Side<'_>, survey: &ClusterReports) -> Option<Finding> {
         );
         Finding::new(
             Advice,
-            "versions",
+            Check::VERSIONS,
             None,
             text,
             "Finish the upgrade, one member at a time. New features wait for the last one.",
@@ -336,7 +315,7 @@ fn backups(reports: &[&Report]) -> Option<Finding> {
         true => "Check the members' logs for a failing backup, or shorten --auto-backup-interval.",
         false => "Set --archive-url or --auto-backup-dir, or check the job that runs `kelson snapshot save`.",
     };
-    Some(Finding::new(Advice, "backup_age", None, text, remedy))
+    Some(Finding::new(Advice, Check::BACKUP_AGE, None, text, remedy))
 }
 
 fn only_witnesses(report: &Report) -> Option<Finding> {
@@ -348,7 +327,7 @@ fn only_witnesses(report: &Report) -> Option<Finding> {
     let has_only_witnesses = voters.peek().is_some() && voters.all(|member| member.is_witness);
     let text = "Every voter is a witness, so clients that discover endpoints find none.".to_owned();
     let remedy = "Restart the members that serve clients with --advertise-client-urls in place of --witness.";
-    has_only_witnesses.then(|| Finding::new(Fault, "only_witnesses", None, text, remedy))
+    has_only_witnesses.then(|| Finding::new(Fault, Check::ONLY_WITNESSES, None, text, remedy))
 }
 
 fn voters(report: &Report) -> Option<Finding> {
@@ -365,5 +344,11 @@ fn voters(report: &Report) -> Option<Finding> {
         ),
         _ => return None,
     };
-    Some(Finding::new(Advice, "voters", None, text, "Run 3 or 5 voters."))
+    Some(Finding::new(
+        Advice,
+        Check::VOTERS,
+        None,
+        text,
+        "Run 3 or 5 voters.",
+    ))
 }

@@ -3,13 +3,13 @@
 //! The finding stays advice after the expiry.
 //! etcd's Go client reads its file again at each handshake, so that file may be renewed already.
 
+use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::Advice;
 use super::sides::Side;
 use crate::diagnosis::status::client_certificates::in_use;
 use kelson_member::frontend::status_page::problems::expiry;
 
-const CHECK: &str = "client_certificate";
 /// Most certificates that get a finding of their own.
 const FINDINGS_MAX: usize = 10;
 
@@ -26,7 +26,13 @@ pub(super) fn advice(side: &Side<'_>) -> Vec<Finding> {
                 used.connections()
             );
             let remedy = "Renew it. If you have, reconnect the client, which still uses the old one.";
-            Some(Finding::new(Advice, CHECK, None, text, remedy))
+            Some(Finding::new(
+                Advice,
+                Check::CLIENT_CERTIFICATE,
+                None,
+                text,
+                remedy,
+            ))
         })
         .collect();
     if findings.len() > FINDINGS_MAX {
@@ -36,7 +42,13 @@ pub(super) fn advice(side: &Side<'_>) -> Vec<Finding> {
         );
         let remedy = "`kelson status -w json` lists those of one member, under client_certificates.";
         findings.truncate(FINDINGS_MAX);
-        findings.push(Finding::new(Advice, CHECK, None, text, remedy));
+        findings.push(Finding::new(
+            Advice,
+            Check::CLIENT_CERTIFICATE,
+            None,
+            text,
+            remedy,
+        ));
     }
     findings
 }

@@ -1,5 +1,6 @@
 //! Finds the members whose wall clocks are wrong, from the offsets that the members have measured. No I/O.
 
+use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::Advice;
 use kelson_member::frontend::status_page::report::Report;
@@ -27,7 +28,7 @@ pub(super) fn skew(reports: &[&Report]) -> Vec<Finding> {
             if offset > reference { "ahead of" } else { "behind" },
             report.name_of(reference_id)
         );
-        Finding::new(Advice, "clock_skew", is_blamed.then_some(id), text, REMEDY)
+        Finding::new(Advice, Check::CLOCK_SKEW, is_blamed.then_some(id), text, REMEDY)
     };
     let median = clocks[clocks.len() / 2];
     let outliers: Vec<_> = clocks

@@ -109,8 +109,10 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
             );
             Finding::of_kind(ProblemKind::NoLeader, Some(&report.member_id), text, &remedy)
         }));
+        findings.extend(problems::quorum_at_risk(head));
     }
     findings.extend(problems);
+    findings.extend(problems::elections(&side.reports));
     findings.extend(restart::findings(side, &cut_off_ids));
     findings.extend(sides::views(&network.linked_reports()));
     findings.extend(sides::settings(side));

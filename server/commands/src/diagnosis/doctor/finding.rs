@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
+use super::check::Check;
 use kelson_member::base::escape::json_for_terminal;
 use kelson_member::base::key_text::printable;
 use kelson_member::base::manual::advice_lines;
@@ -29,31 +30,25 @@ pub(super) struct Finding {
 impl Finding {
     pub(super) fn new(
         severity: Severity,
-        check: &str,
+        check: Check,
         member_id: Option<&str>,
         text: String,
         remedy: &str,
     ) -> Self {
         Self {
             severity,
-            check: check.to_owned(),
+            check: check.name.to_owned(),
             member_id: member_id.map(str::to_owned),
             text,
             remedy: remedy.to_owned(),
-            link: None,
+            link: Some(check.link.to_owned()),
         }
     }
 
     /// Returns a finding with the name, the severity and the link of a `kind` that members report too.
     pub(super) fn of_kind(kind: ProblemKind, member_id: Option<&str>, text: String, remedy: &str) -> Self {
-        Self::new(kind.severity(), kind.name(), member_id, text, remedy).with_link(kind.link())
-    }
-
-    pub(super) fn with_link(self, link: &str) -> Self {
-        Self {
-            link: Some(link.to_owned()),
-            ..self
-        }
+        let (name, link) = (kind.name(), kind.link());
+        Self::new(kind.severity(), Check { name, link }, member_id, text, remedy)
     }
 }
 

@@ -9,11 +9,13 @@ use std::collections::BTreeSet;
 
 use super::finding::Finding;
 use kelson_member::base::problem_kind::ProblemKind;
+use kelson_member::frontend::status_page::problems::frequent_elections;
 use kelson_member::frontend::status_page::report::{Problem, Report};
 
-/// The kinds of problem that are ignored here. A single report cannot tell who is at fault: if A cannot reach
+/// The kinds of problem that [`merge`] ignores. A single report cannot tell who is at fault: if A cannot reach
 /// B, either of them may be cut off. The doctor's other checks derive these by comparing all reports.
-const DIAGNOSED_BY_COMPARISON: [ProblemKind; 5] = [
+const DIAGNOSED_BY_COMPARISON: [ProblemKind; 6] = [
+    ProblemKind::Elections,
     ProblemKind::NoQuorum,
     ProblemKind::NoLeader,
     ProblemKind::Unreachable,
@@ -72,6 +74,19 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
     findings
 }
 
+/// Returns the finding that the leader keeps changing. Any of `reports` can show that, because a member that
+/// has restarted has forgotten the earlier elections.
+pub(super) fn elections(reports: &[&Report]) -> Option<Finding> {
+    (reports.iter()).find_map(|report| Some(finding_for(report, &frequent_elections(report)?)))
+}
+
+/// Returns the finding that one more failure would lose the quorum, if `head` reports that. The view of a
+/// follower does not count, because the leader may reach voters that the follower does not.
+pub(super) fn quorum_at_risk(head: &Report) -> Option<Finding> {
+    let is_risk = |problem: &&Problem| problem.kind() == Some(ProblemKind::QuorumAtRisk);
+    Some(finding_for(head, head.problems.iter().find(is_risk)?))
+}
+
 /// Converts a `problem` from `report` into a finding that names the member at fault.
 fn finding_for(report: &Report, problem: &Problem) -> Finding {
     let (member_id, parts) = (problem.member_id.as_deref(), &problem.parts);
@@ -80,7 +95,11 @@ fn finding_for(report: &Report, problem: &Problem) -> Finding {
         _ => parts.symptom.clone(),
     };
     Finding {
+        severity: problem.severity,
+        check: problem.kind.clone(),
+        member_id: problem.member_id.clone(),
+        text,
+        remedy: problem.remedy().to_owned(),
         link: problem.link.clone(),
-        ..Finding::new(problem.severity, &problem.kind, member_id, text, problem.remedy())
     }
 }

@@ -1,5 +1,6 @@
 //! The advice about read replicas. No I/O.
 
+use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::Advice;
 use kelson_member::frontend::status_page::report::{Member, Report};
@@ -17,7 +18,7 @@ fn voting_replica(member: &Member) -> Option<Finding> {
     (member.has_replica_flag && member.is_voter()).then(|| {
         let text = format!("Member {} runs with --replica, but it is a voter.", member.name);
         let remedy = "If it is meant to vote, remove the flag. Otherwise remove the member, empty its data directory, and add it again with --learner.";
-        Finding::new(Advice, "voting_replica", Some(&member.id), text, remedy)
+        Finding::new(Advice, Check::VOTING_REPLICA, Some(&member.id), text, remedy)
     })
 }
 
@@ -36,7 +37,7 @@ fn learner_limit(report: &Report) -> Option<Finding> {
         );
         Finding::new(
             Advice,
-            "max_learners",
+            Check::MAX_LEARNERS,
             None,
             text,
             "Raise --max-learners on all members.",

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
@@ -91,7 +92,7 @@ fn finding_for_dialer(failure: Failure<'_>) -> Finding {
         "Member {} cannot open new connections to its peers, and would not return after a restart: {why}.",
         dialer.name_of(id)
     );
-    Finding::new(Fault, "new_connections", Some(id), text, remedy)
+    Finding::new(Fault, Check::NEW_CONNECTIONS, Some(id), text, remedy)
 }
 
 /// Returns the finding about the member that all `failures` have dialed.
@@ -124,7 +125,7 @@ fn finding_for_target(side: &Side<'_>, failures: &[Failure<'_>]) -> Finding {
         let text = format!(
             "Member {name} takes no new connection at its peer URL {url}, which the open ones hide until a restart: {why}."
         );
-        return Finding::new(severity, "new_connections", Some(id), text, remedy);
+        return Finding::new(severity, Check::NEW_CONNECTIONS, Some(id), text, remedy);
     }
     let advertised_urls = advertised_urls.join(",");
     let text =
@@ -134,5 +135,5 @@ fn finding_for_target(side: &Side<'_>, failures: &[Failure<'_>]) -> Finding {
          reachable at the listed URL.",
         shell_word(&advertised_urls)
     );
-    Finding::new(severity, "peer_url", Some(id), text, &remedy)
+    Finding::new(severity, Check::PEER_URL, Some(id), text, &remedy)
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use kelson_member::frontend::status_page::report::{Member, Report};
@@ -118,7 +119,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
             other.cluster_id
         );
         let remedy = "Correct --endpoints. If clients use the same list, stop the members of the cluster that is not wanted.";
-        return vec![Finding::new(Fault, "cluster_id", None, text, remedy)];
+        return vec![Finding::new(Fault, Check::CLUSTER_ID, None, text, remedy)];
     }
     let is_split_brain = other.leader_id().is_some() && (side.serves() || !first.serves());
     if is_split_brain {
@@ -132,7 +133,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
         );
         let remedy = "Stop the part that is not wanted, and save a snapshot of it first: each has writes that the other lacks. \
                       Then add its members to the other as new ones.";
-        return vec![Finding::new(Fault, "split", None, text, remedy)];
+        return vec![Finding::new(Fault, Check::SPLIT, None, text, remedy)];
     }
     // Without a leader on either side, nothing shows which one is left over.
     let has_leader = head.leader_id().is_some();
@@ -147,7 +148,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
             false => "Stop the side that is not wanted, and add its members to the other as new ones.",
         };
         let member_id = has_leader.then_some(report.member_id.as_str());
-        Finding::new(Fault, "other_history", member_id, text, remedy)
+        Finding::new(Fault, Check::OTHER_HISTORY, member_id, text, remedy)
     });
     left_over.collect()
 }
@@ -169,7 +170,7 @@ fn left_out_of_restore(serving: &Side<'_>, report: &Report) -> Finding {
     );
     Finding::new(
         Fault,
-        "cluster_id",
+        Check::CLUSTER_ID,
         Some(&report.member_id),
         text,
         REPLACE_ODD_MEMBER,
@@ -204,32 +205,32 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
     let findings = [
         difference(
             &side.reports,
-            ("archive_settings", "continuous backup"),
+            (Check::ARCHIVE_SETTINGS, "continuous backup"),
             archive,
             "Give all the same --archive-url, because the archive stops while a member without it leads. After `kubeadm \
              join`, run `kelson cluster pull` and `kelson cluster apply`.",
         ),
         difference(
             &side.reports,
-            ("quotas", "--compact-near-quota"),
+            (Check::QUOTAS, "--compact-near-quota"),
             near_quota,
             "Give all the same value. The leader's decides.",
         ),
         difference(
             &side.reports,
-            ("quotas", "--quota-prefix-bytes"),
+            (Check::QUOTAS, "--quota-prefix-bytes"),
             prefix_rules,
             "Give all the same rules. Each member enforces its own, on the writes of its own clients.",
         ),
         difference(
             &side.reports,
-            ("quotas", "quotas"),
+            (Check::QUOTAS, "quotas"),
             quota,
             "Give all the same --quota-backend-bytes. The smallest among the voters stops the puts of the whole cluster.",
         ),
         difference(
             &side.reports,
-            ("encryption", "encryption at rest"),
+            (Check::ENCRYPTION, "encryption at rest"),
             key,
             "Give all the same keys, unless that is intended. Each member has all the data.",
         ),
@@ -249,9 +250,14 @@ pub(super) fn views(reports: &[&Report]) -> impl Iterator<Item = Finding> {
     };
     let level = |report: &Report| Some(format!("level {}", report.feature_level));
     let findings = [
-        difference(reports, ("leaders", "leaders"), leader, REMEDY),
-        difference(reports, ("member_lists", "lists of members"), members, REMEDY),
-        difference(reports, ("feature_levels", "feature levels"), level, REMEDY),
+        difference(reports, (Check::LEADERS, "leaders"), leader, REMEDY),
+        difference(
+            reports,
+            (Check::MEMBER_LISTS, "lists of members"),
+            members,
+            REMEDY,
+        ),
+        difference(reports, (Check::FEATURE_LEVELS, "feature levels"), level, REMEDY),
     ];
     findings.into_iter().flatten()
 }
@@ -259,7 +265,7 @@ pub(super) fn views(reports: &[&Report]) -> impl Iterator<Item = Finding> {
 /// Returns the advice that `reports` differ in `value`, which is `None` where it is unknown.
 fn difference(
     reports: &[&Report],
-    (check, what): (&str, &str),
+    (check, what): (Check, &str),
     value: impl Fn(&Report) -> Option<String>,
     remedy: &str,
 ) -> Option<Finding> {

@@ -128,6 +128,19 @@ fn failed_dials_are_put_on_the_member_that_has_the_fault() {
 }
 
 #[test]
+fn a_quorum_is_at_risk_only_if_the_leader_says_so() {
+    let risk = Problem {
+        kind: "quorum_at_risk".to_owned(),
+        ..Problem::default()
+    };
+    for (reporter, expected) in [(0, "quorum_at_risk"), (1, "")] {
+        let mut reports = cluster("abc");
+        reports[reporter].problems.push(risk.clone());
+        assert_eq!(labels(reports), expected);
+    }
+}
+
+#[test]
 fn a_member_that_gave_no_report_but_dials_in_is_running() {
     let mut reports = cluster("abc");
     reports.pop();
@@ -353,7 +366,7 @@ fn each_threshold_is_reported_once_it_is_reached() {
         })
     };
     assert_eq!(at(0), "");
-    assert_eq!(at(1), "disk_latency slow_link elections! compaction backup_age");
+    assert_eq!(at(1), "elections! disk_latency slow_link compaction backup_age");
 }
 
 #[test]

@@ -1,15 +1,18 @@
 //! Decides what in a report needs attention, so that the page, `kelson status` and `kelson doctor` agree. The
 //! alert rules in `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
 
+use std::time::Duration;
+
 use kelson_raft::space::QUOTA_ROOM_PERCENT;
 use kelson_storage::disk::DiskSpace;
 
-use super::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
+use super::report::{Alarm, Election, FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
 use super::units::{bytes, micros, percent, seconds};
 use crate::api::services::{ServiceContext, volumes};
 use crate::archive::deletion::is_lock;
 use crate::archive::member::Task;
 use crate::base::dial_cause::Cause;
+use crate::base::elections::is_recent_failover;
 use crate::base::problem_kind::{
     DISK_ALARM_REMEDY, IMMUTABLE_ARCHIVE_REMEDY, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY,
 };
@@ -21,6 +24,8 @@ const NEAR_QUOTA_SECONDS: u64 = 3600;
 /// Number of entries from which a member's lag is a problem. A healthy member is behind by the entries in
 /// flight.
 const LAG_ENTRIES: u64 = 1000;
+/// Number of unplanned elections within 15 minutes that are a problem.
+const ELECTIONS: usize = 4;
 /// Number of backup intervals without a backup that are a problem.
 const BACKUP_INTERVALS: u64 = 2;
 /// Age of the newest restorable time from which it is a problem, in seconds. An idle cluster archives each
@@ -52,6 +57,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
         }
     }
     problems.extend(one_way_links(report));
+    problems.extend(frequent_elections(report));
     problems.extend(own_certificates(report));
     problems.extend(quota(report));
     problems.extend(compaction_near_quota(report));
@@ -152,6 +158,23 @@ impl Problem {
         self.parts.remedy = Some(remedy.to_owned());
         self.complete()
     }
+}
+
+/// Returns the problem that the leader keeps changing, according to the elections in `report`.
+pub fn frequent_elections(report: &Report) -> Option<Problem> {
+    let is_unplanned = |election: &&Election| {
+        let age = Duration::from_millis(report.time_ms.saturating_sub(election.time_ms));
+        is_recent_failover(&election.reason, election.former_leader_id.is_some(), age)
+    };
+    let unplanned: Vec<_> = report.elections.iter().filter(is_unplanned).collect();
+    (unplanned.len() >= ELECTIONS).then(|| {
+        let text = format!(
+            "The leader has changed {} times in 15 minutes; the last time: {}.",
+            unplanned.len(),
+            unplanned[0].text
+        );
+        Problem::new(ProblemKind::Elections, None, text)
+    })
 }
 
 fn alarm(report: &Report, alarm: &Alarm) -> Problem {
@@ -491,6 +514,12 @@ mod tests {
                 age_seconds: 299 + step,
                 ..Archive::default()
             });
+            let election = Election {
+                former_leader_id: Some("b2".to_owned()),
+                text: "a timeout".to_owned(),
+                ..Election::default()
+            };
+            report.elections = vec![election; 3 + step as usize];
             find(&report, true)
                 .into_iter()
                 .map(|problem| problem.parts.symptom)
@@ -501,6 +530,7 @@ mod tests {
             texts(1),
             [
                 "Member a1 is 1000 entries behind.",
+                "The leader has changed 4 times in 15 minutes; the last time: a timeout.",
                 "The scheduled backup is overdue.",
                 "The changes of the last 5 min cannot be restored from the archive.",
                 "The database uses 80% of its quota.",

@@ -1,0 +1,48 @@
+//! [`Check`]: the label and the page of the manual of each finding that only the doctor makes. The problems that
+//! members report themselves have those in [`ProblemKind`](kelson_member::base::problem_kind::ProblemKind).
+
+use kelson_member::frontend::http::wait;
+
+/// A kind of finding.
+#[derive(Clone, Copy)]
+pub(super) struct Check {
+    /// The label in the JSON output, which must not change.
+    pub name: &'static str,
+    /// The path of the page in the manual that covers it.
+    pub link: &'static str,
+}
+
+const fn check(name: &'static str, link: &'static str) -> Check {
+    Check { name, link }
+}
+
+#[rustfmt::skip]
+impl Check {
+    pub(super) const ENDPOINT: Self = check("endpoint", "docs/configuration.md#connection-flags");
+    pub(super) const UNCHECKED: Self = check("unchecked", "docs/status.md#kelson-doctor");
+    pub(super) const WAITING: Self = check("waiting", wait::LINK);
+    pub(super) const CLUSTER_ID: Self = check("cluster_id", "docs/backup.md#restore-a-cluster");
+    pub(super) const SPLIT: Self = check("split", "docs/recovery/force-new-cluster.md");
+    pub(super) const OTHER_HISTORY: Self = check("other_history", "docs/recovery/replace-member.md");
+    pub(super) const PEER_URL: Self = check("peer_url", "docs/membership.md#changing-a-peer-url");
+    pub(super) const NEW_CONNECTIONS: Self = check("new_connections", "docs/operations.md#members-cannot-open-new-connections");
+    pub(super) const LEADERS: Self = check("leaders", "docs/recovery.md#find-your-problem");
+    pub(super) const MEMBER_LISTS: Self = check("member_lists", "docs/membership.md");
+    pub(super) const FEATURE_LEVELS: Self = check("feature_levels", "docs/upgrades.md#feature-levels");
+    pub(super) const QUOTAS: Self = check("quotas", "docs/operations.md#quota");
+    pub(super) const ENCRYPTION: Self = check("encryption", "docs/storage.md#encryption-at-rest");
+    pub(super) const ARCHIVE_SETTINGS: Self = check("archive_settings", "docs/archive.md#turn-it-on");
+    pub(super) const CLOCK_SKEW: Self = check("clock_skew", "docs/auth.md#clocks");
+    pub(super) const DISK_LATENCY: Self = check("disk_latency", "docs/operations.md#disk-latency");
+    pub(super) const SLOW_LINK: Self = check("slow_link", "docs/operations.md#slow-disks-and-long-links");
+    pub(super) const COMPACTION: Self = check("compaction", "docs/operations.md#compaction");
+    pub(super) const COMPACT_NEAR_QUOTA: Self = check("compact_near_quota", "docs/operations.md#compact-near-the-quota");
+    pub(super) const VERSIONS: Self = check("versions", "docs/upgrades.md#upgrading");
+    pub(super) const BACKUP_AGE: Self = check("backup_age", "docs/backup.md#schedule-backups");
+    pub(super) const CLIENT_CERTIFICATE: Self = check("client_certificate", "docs/status.md#certificates");
+    pub(super) const OPEN_PORT: Self = check("open_port", "docs/security.md#hardening-checklist");
+    pub(super) const ONLY_WITNESSES: Self = check("only_witnesses", "docs/sites.md#operating-a-witness");
+    pub(super) const VOTING_REPLICA: Self = check("voting_replica", "docs/sites.md#operating-a-replica");
+    pub(super) const MAX_LEARNERS: Self = check("max_learners", "docs/sites.md#read-replicas");
+    pub(super) const VOTERS: Self = check("voters", "docs/membership.md#adding-a-member");
+}
