@@ -105,6 +105,7 @@ impl Job {
         plan::write(merge, &changes, cluster, repeat, |cluster| {
             let mut findings = Findings::new(findings.keep);
             if !self.is_forced {
+                let _spinner = progress::spinner("checking that kube-controller-manager has stopped");
                 controllers::check(&changes, &self.root, cluster, &mut findings);
             }
             self.report(&findings)

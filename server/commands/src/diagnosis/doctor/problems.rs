@@ -84,7 +84,9 @@ pub(super) fn elections(reports: &[&Report]) -> Option<Finding> {
 /// follower does not count, because the leader may reach voters that the follower does not.
 pub(super) fn quorum_at_risk(head: &Report) -> Option<Finding> {
     let is_risk = |problem: &&Problem| problem.kind() == Some(ProblemKind::QuorumAtRisk);
-    Some(finding_for(head, head.problems.iter().find(is_risk)?))
+    let mut finding = finding_for(head, head.problems.iter().find(is_risk)?);
+    finding.text = format!("Member {}: {}", head.name_of(&head.member_id), finding.text);
+    Some(finding)
 }
 
 /// Converts a `problem` from `report` into a finding that names the member at fault.

@@ -136,7 +136,12 @@ fn a_quorum_is_at_risk_only_if_the_leader_says_so() {
     for (reporter, expected) in [(0, "quorum_at_risk"), (1, "")] {
         let mut reports = cluster("abc");
         reports[reporter].problems.push(risk.clone());
-        assert_eq!(labels(reports), expected);
+        assert_eq!(labels(reports.clone()), expected);
+        assert!(
+            findings(reports)
+                .iter()
+                .all(|found| found.text.starts_with("Member a: "))
+        );
     }
 }
 

@@ -65,7 +65,7 @@ fn unable_to_serve(
 fn quorum_at_risk(reach: Reach) -> Option<Problem> {
     let Reach { voters, reached } = reach;
     reach.is_quorum_at_risk().then(|| {
-        let text = format!("Only {reached} of {voters} voters are reachable from here, so one more failure would lose the quorum.");
+        let text = format!("Only {reached} of {voters} voters are reachable from this member, so one more failure would lose the quorum.");
         Problem::new(ProblemKind::QuorumAtRisk, None, text)
     })
 }

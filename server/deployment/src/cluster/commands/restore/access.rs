@@ -220,7 +220,10 @@ pub(super) fn compare(backup: &Access, cluster: &Cluster) -> Comparison {
         .map(|present| backup.gains_over(&present))
     {
         Some(gains) if gains.is_empty() => Comparison::Unknown(OLD_PASSWORDS_WARNING.to_owned()),
-        Some(gains) => Comparison::Weaker(listed(&gains, "; ")),
+        Some(gains) => Comparison::Weaker(format!(
+            "{}; all users get the passwords of that time",
+            listed(&gains, "; ")
+        )),
         None => Comparison::Unknown(format!(
             "No member can list its users. The snapshot brings back these, with their roles and passwords of that time: {}.",
             listed(&backup.users.keys().map(bounded).collect::<Vec<_>>(), ", ")

@@ -186,8 +186,8 @@ fn check_clients(
     lines.iter().try_for_each(|line| tell(line))?;
     let cause = "the old CAs were not dropped. Give each application its new files, restart it, and run the \
          command again. If a client's files are missing from the cluster directory, first copy its old .crt \
-         file there. An address that is no longer in use stays listed for a day. To continue anyway, add \
-         --force";
+         file there. An address that is no longer in use stays listed for a day. If none of the listed clients is \
+         in use any more, or to lock them out, add --force";
     Err(anyhow!(cause).into())
 }
 
