@@ -3,7 +3,8 @@
 import pytest
 
 from e2e.cluster.steps import APPLY, accepts, suggested_command
-from e2e.lab.site import Site, expect
+from e2e.lab.site import Site, expect, install_by_hand
+from e2e.lab.tools import released_kelson
 
 NEW_DISK = "/srv/new-disk"
 OLD_COPY = "cp -R . ~/old"
@@ -154,3 +155,33 @@ def test_a_read_only_checkout_without_the_peers_list_changes_nothing(lab):
     site.run(f"{APPLY}; rm m1/peer-ca.crl; sed -i /PEER_CRL/d m1/kelson.env")
     output = site.run(f"unshare --mount sh -c 'mount --bind -o ro $PWD $PWD && cd $PWD && {APPLY}'")
     expect("There is nothing to change", output)
+
+
+@pytest.mark.long
+def test_a_pipeline_that_commits_nothing_takes_over_a_cluster_of_the_last_release(lab):
+    released = released_kelson()
+    site = Site(lab, 3, 3, flags="", program=released)
+    for host in site.hosts:
+        install_by_hand(host, released)
+    site.run("./start")
+    site.put("old")
+
+    def commit(name, quota):
+        site.run(f"cp -R . ~/{name}; for member in ~/{name}/m?; do echo ETCD_QUOTA_BACKEND_BYTES={quota} >> $member/kelson.env; done")
+
+    def on_checkout(name):
+        return f"rm -rf ~/checkout; cp -R ~/{name} ~/checkout; kelson cluster apply ~/checkout --yes"
+
+    def quotas():
+        return {report["database"]["quota_bytes"] for report in site.check(*site.hosts)}
+
+    commit("first", "1GiB")
+    commit("second", "3GiB")
+    site.run(on_checkout("first"))
+    assert "Restart" not in site.run(on_checkout("first"))
+    site.run(on_checkout("second"))
+    site.fails(on_checkout("first"), "--allow-revert")
+    assert quotas() == {3 << 30}
+    site.run(f"{on_checkout('first')} --allow-revert")
+    assert "Restart" not in site.run(on_checkout("first"))
+    assert quotas() == {1 << 30}
