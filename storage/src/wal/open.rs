@@ -137,7 +137,7 @@ impl Wal {
     ) -> Result<(Self, Recovered), Fault> {
         // The record of a deleted log must be gone before the first segment exists.
         newest::record(&*disk, &options, 1)?;
-        let mut spares = Spares::open(Arc::clone(&disk), &options, growth, names, 0)?;
+        let mut spares = Spares::open(Arc::clone(&disk), &options, growth, names, 0, 0)?;
         let spare = spares.take_first()?;
         let header = Header {
             cluster_id: options.cluster_id,
@@ -187,7 +187,15 @@ impl Wal {
         let replay = newest::check(&options.directory, names, options.member_id)
             .and_then(|()| recovery::replay(&*disk, &options, numbers, scope));
         let replay = replay.map_err(recovery::with_remedy)?;
-        let spares = Spares::open(Arc::clone(&disk), &options, growth, names, replay.generation)?;
+        let log_bytes = replay.closed.iter().map(|closed| closed.bytes).sum();
+        let spares = Spares::open(
+            Arc::clone(&disk),
+            &options,
+            growth,
+            names,
+            replay.generation,
+            log_bytes,
+        )?;
         newest::record(&*disk, &options, replay.last.segment.number)?;
         let last = replay.table.last();
         let recovered = Recovered {

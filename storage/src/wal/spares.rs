@@ -70,13 +70,14 @@ pub(super) struct Spares {
 
 impl Spares {
     /// Adopts the spares among `names`, and removes unfinished and unreadable ones. `generation` is the
-    /// highest generation among the segments.
+    /// highest generation among the segments, and `log_bytes` is their size.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         options: &WalOptions,
         growth: Growth,
         names: &[String],
         generation: u32,
+        log_bytes: u64,
     ) -> Result<Self, Fault> {
         let mut spares = Self {
             disk,
@@ -100,7 +101,7 @@ impl Spares {
             match Name::parse(name) {
                 Some(Name::Spare(number)) => {
                     spares.next_name = spares.next_name.max(number + 1);
-                    spares.adopt(path)?;
+                    spares.adopt(path, growth.next(log_bytes))?;
                 }
                 Some(Name::Unfinished) => spares.remove(&path)?,
                 Some(Name::Segment(_) | Name::Newest { .. }) | None => {}
@@ -117,7 +118,8 @@ impl Spares {
         Ok(spares)
     }
 
-    fn adopt(&mut self, path: PathBuf) -> Result<(), Fault> {
+    /// Keeps the spare at `path`, unless it is much larger than `wanted_bytes` or is unusable.
+    fn adopt(&mut self, path: PathBuf, wanted_bytes: u64) -> Result<(), Fault> {
         let file = self
             .disk
             .open(&path, false)
@@ -136,7 +138,7 @@ impl Spares {
             }
             LastUse::Unknown => false,
         };
-        if !is_clean || !self.can_use(bytes) {
+        if !is_clean || !(self.can_use(bytes) || self.growth.is_close(bytes, wanted_bytes)) {
             return self.remove(&path);
         }
         self.ready.push(Spare { file, path, bytes });

@@ -354,6 +354,29 @@ fn file_sizes(directory: &Path) -> (Vec<u64>, u64) {
     )
 }
 
+/// Filling them again would take a cloud volume from the first lists.
+#[test]
+fn a_restart_keeps_the_spares_of_a_log_whose_segments_have_grown() {
+    let scratch = tempfile::tempdir().unwrap();
+    let options = WalOptions {
+        segment_bytes: 64 * 1024,
+        ..options(scratch.path())
+    };
+    let open = |create| Wal::open_growing(Arc::new(RealDisk::without_sync()), options.clone(), create);
+    let (mut wal, _) = open(true).unwrap();
+    for index in 0..800 {
+        append(&mut wal, 1, index..index + 1, 1000);
+    }
+    while wal.tidy().unwrap() {}
+    let file_bytes = wal.file_bytes();
+    drop(wal);
+    let (wal, _) = open(false).unwrap();
+    assert_eq!(
+        (wal.spare_segments(), wal.file_bytes()),
+        (spares::SPARES_KEPT, file_bytes)
+    );
+}
+
 #[test]
 fn a_busy_log_grows_its_segments_and_reclaims_space_after_a_purge() {
     const LARGEST: u64 = 64 * 1024;
