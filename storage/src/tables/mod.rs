@@ -455,8 +455,8 @@ impl Tables {
         Ok(())
     }
 
-    /// Reads the uncached leaves of `revisions`, which must be ascending, concurrently. redb would wait for one
-    /// after another. Only the thread that writes may call it.
+    /// Reads the uncached leaves of `revisions`, which must be ascending, concurrently. redb would wait for
+    /// one after another. Only the thread that writes may call it.
     ///
     /// A deletion ends the newest commit's bulk reader. The reader is kept beyond that only after a miss,
     /// because it keeps pages from being reused. Otherwise the next attempt follows the next durable write.

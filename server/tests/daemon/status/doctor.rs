@@ -53,7 +53,12 @@ async fn one_endpoint_leads_to_every_member_and_only_a_fault_fails() {
     becomes(
         1,
         2,
-        &["fault unreachable", "advice open_port", "advice backup_age"],
+        &[
+            "fault unreachable",
+            "advice quorum_at_risk",
+            "advice open_port",
+            "advice backup_age",
+        ],
     )
     .await;
     let text = run(

@@ -12,8 +12,8 @@
 //! where the last finished compaction ended, and can be repeated after a crash because deletion is
 //! idempotent. The tombstones that the index file needs are left to a later pass; see [`super::tombstones`].
 //!
-//! The rows of each batch are prefetched while the page cache misses them. Doing so for every batch costs about
-//! 20% more CPU time per row.
+//! The rows of each batch are prefetched while the page cache misses them. Doing so for every batch costs
+//! about 20% more CPU time per row.
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;

@@ -1,5 +1,6 @@
-//! [`Check`]: the label and the page of the manual of each finding that only the doctor makes. The problems that
-//! members report themselves have those in [`ProblemKind`](kelson_member::base::problem_kind::ProblemKind).
+//! [`Check`]: the label and the page of the manual of each finding that only the doctor makes. The problems
+//! that members report themselves have those in
+//! [`ProblemKind`](kelson_member::base::problem_kind::ProblemKind).
 
 use kelson_member::frontend::http::wait;
 

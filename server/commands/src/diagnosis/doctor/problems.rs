@@ -12,8 +12,8 @@ use kelson_member::base::problem_kind::ProblemKind;
 use kelson_member::frontend::status_page::problems::frequent_elections;
 use kelson_member::frontend::status_page::report::{Problem, Report};
 
-/// The kinds of problem that [`merge`] ignores. A single report cannot tell who is at fault: if A cannot reach
-/// B, either of them may be cut off. The doctor's other checks derive these by comparing all reports.
+/// The kinds of problem that [`merge`] ignores. A single report cannot tell who is at fault: if A cannot
+/// reach B, either of them may be cut off. The doctor's other checks derive these by comparing all reports.
 const DIAGNOSED_BY_COMPARISON: [ProblemKind; 6] = [
     ProblemKind::Elections,
     ProblemKind::NoQuorum,

@@ -264,8 +264,8 @@ impl Rotation {
         Ok(clients.into_iter().map(|client| client.stem).collect())
     }
 
-    /// Returns the common names of those clients, and of the others that have a valid certificate. Their files
-    /// may have been moved to their hosts, or be in another copy of the directory.
+    /// Returns the common names of those clients, and of the others that have a valid certificate. Their
+    /// files may have been moved to their hosts, or be in another copy of the directory.
     pub(crate) fn client_names(&self, directory: &Directory) -> anyhow::Result<BTreeSet<String>> {
         let clients = clients::of(directory, &self.new_ca(directory, CLIENT_CA)?.certificate)?;
         let (record, revocation_list) = (issued_record(directory)?, Revoked::read(directory)?);
