@@ -4,7 +4,7 @@
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -86,8 +86,7 @@ fn run_within(
         } else {
             Stdio::null()
         };
-        let mut child = shell(command).stdin(input).stdout(Stdio::piped()).spawn()?;
-        writeln!(orders, "{}", child.id())?;
+        let mut child = spawn_reporting(shell(command), input, &orders)?;
         let result = collect(&mut child, bytes_max, limit);
         if child.try_wait()?.is_some() {
             writeln!(orders)?;
@@ -98,6 +97,16 @@ fn run_within(
         result
     };
     supervise().map_err(|error: io::Error| error.to_string())
+}
+
+/// Starts `command`, whose process writes its own id to `orders` before it runs anything. If this process
+/// wrote the id, it could be killed in between, and nothing would end the command.
+fn spawn_reporting(mut command: Command, input: Stdio, orders: &ChildStdin) -> io::Result<Child> {
+    let mut orders = std::fs::File::from(orders.as_fd().try_clone_to_owned()?);
+    // SAFETY: the closure only formats an integer and calls getpid and write, so it neither allocates nor
+    // locks.
+    unsafe { command.pre_exec(move || writeln!(orders, "{}", std::process::id())) };
+    command.stdin(input).stdout(Stdio::piped()).spawn()
 }
 
 /// Reads the output of `child` until it exits. A daemon that it has started may keep the pipe open for
