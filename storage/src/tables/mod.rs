@@ -459,7 +459,8 @@ impl Tables {
     /// one after another. Only the thread that writes may call it.
     ///
     /// A deletion ends the newest commit's bulk reader. The reader is kept beyond that only after a miss,
-    /// because it keeps pages from being reused. Otherwise the next attempt follows the next durable write.
+    /// because it keeps pages from being reused. Without a miss, nothing is prefetched until the next durable
+    /// write.
     pub(crate) fn prefetch(&self, revisions: &[Revision]) -> Result<(), Fault> {
         let kept = self.bulk.lock().durable.clone();
         let commit = kept.unwrap_or_else(|| self.newest());

@@ -146,7 +146,7 @@ impl Warming {
 
     /// Lets the device read `wanted` concurrently, because one read after another would wait for each in
     /// turn. `wanted` must be ascending. During a pass, it may return only after those reads have ended. The
-    /// caller tells the result about each of its reads.
+    /// caller must call [`ReadAhead::advance_to`] before each of its reads, which submits the later ones.
     pub(in crate::tables) fn announce<'a>(
         &'a self,
         file: &'a dyn DiskFile,
