@@ -105,7 +105,7 @@ async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
 }
 
 #[tokio::test]
-async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_lock_since() {
+async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_asked_again_or_got_its_lock() {
     let Some((_only, networks)) = netns::exclusive().await else {
         return;
     };
@@ -119,7 +119,7 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
     };
     let is_queued = async |name: &str| client.get(&format!("{name}/{lease:x}")).await.is_some();
     let mut waiters = tokio::task::JoinSet::new();
-    for name in ["taken", "busy", "released"] {
+    for name in ["taken", "busy", "released", "repeated"] {
         client.lock().lock(request(name, holder)).await.unwrap();
         let (mut service, request) = (cluster.client(follower).lock(), request(name, lease));
         waiters.spawn(async move { service.lock(request).await });
@@ -151,6 +151,15 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
     }
     client.lock().lock(request("taken", lease)).await.unwrap();
     staying.join_all().await.remove(0).unwrap();
+    let (mut service, again) = (client.lock(), request("repeated", lease));
+    let mut repeated = tokio::task::JoinSet::new();
+    repeated.spawn(async move { service.lock(again).await });
+    let waiting_key = async || client.get(&format!("repeated/{lease:x}")).await;
+    eventually("the claim", async || {
+        waiting_key().await.is_some_and(|own| own.version == 2)
+    })
+    .await;
+    let claimed = waiting_key().await;
     // The length of the fault, not a wait for anything.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.networks().heal(follower);
@@ -160,6 +169,10 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_got_its_loc
     }
     cluster.client(follower).put("after", "all withdrawals").await;
     assert!(is_queued("taken").await && is_queued("shared").await);
+    client.delete(&format!("repeated/{holder:x}")).await;
+    repeated.join_all().await.remove(0).unwrap();
+    // The call has kept its place, and has needed no write at its turn, which a NOSPACE alarm would refuse.
+    assert_eq!(waiting_key().await, claimed);
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! [`take`]: queues a caller of Lock or Campaign, and withdraws it if it leaves.
 //!
-//! All calls of one lease share a key, and a withdrawal can commit long after its call has left. It must then
-//! neither take away a lock that another call has got, nor leave the lock with nobody. So a call that did not
-//! create its key writes that key again when its turn comes, and a withdrawal spares such a key.
+//! All calls of one lease share a key, and a withdrawal can commit long after its call has left. It must not
+//! take away the place or the lock of another call. So a withdrawal deletes the key only as its own call has
+//! written it, and a call claims a key that another has written by writing it again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::mvccpb::KeyValue;
+use kelson_raft::node::{Node, PeerStatus};
 
 use super::wait_queue::{
     self, Place, created_at, delete_op, oldest, pair, pairs_read, range_op, revision_of, single,
@@ -38,67 +39,85 @@ pub(super) async fn take(
     value: Option<Bytes>,
 ) -> Result<Turn, ClientError> {
     loop {
-        let read_owner = || range_op(oldest(&place.prefix));
         let request = pb::TxnRequest {
             compare: vec![created_at(&place.key, 0)],
-            success: vec![place.put(value.clone().unwrap_or_default()), read_owner()],
-            failure: vec![range_op(single(&place.key)), read_owner()],
+            success: vec![place.put(value.clone().unwrap_or_default()), read_owner(place)],
+            failure: vec![range_op(single(&place.key)), read_owner(place)],
         };
-        let entered = kv::txn(context, request).await?;
+        // The last transaction that has read the owner. If the call waits, it has also written the key.
+        let mut entered = kv::txn(context, request).await?;
         let found = first(pairs_read(&entered, 0))?;
         let since = (found.as_ref()).map_or(revision_of(entered.header.as_ref()), |own| own.create_revision);
-        let waits = first(pairs_read(&entered, 1))?.is_some_and(|owner| owner.create_revision != since);
-        let mut waiter = Waiter {
-            context,
-            withdrawal: waits.then(|| withdrawal(place, since, found.is_none())),
-        };
-        let new_value = (found.as_ref()).and_then(|own| value.clone().filter(|value| *value != own.value));
-        let is_changed = new_value.is_some();
-        let mut exists = match new_value {
-            Some(value) => write_again(context, place, since, Some(value)).await?,
-            None => true,
-        };
-        let mut confirmed = None;
-        if waits {
-            wait_queue::wait_for_turn(context, &place.prefix, since).await?;
-            let read = kv::range(context, single(&place.key)).await?;
-            exists = first(&read.kvs)?.is_some_and(|own| own.create_revision == since);
-            confirmed = read.header;
-        }
-        // A key that has changed is spared already, and one that never waited has no withdrawal.
-        if found.is_some_and(|own| exists && !is_changed && own.mod_revision == since)
-            && (waits || may_have_waited(context, place, since).await)
-        {
-            exists = write_again(context, place, since, None).await?;
-        }
-        waiter.withdrawal = None;
-        match (exists, waits) {
-            (true, _) => {
-                return Ok(Turn {
-                    since,
-                    entered: entered.header,
-                    confirmed,
-                });
+        if let Some(own) = found {
+            let new_value = value.clone().filter(|value| *value != own.value);
+            if new_value.is_some()
+                || must_wait(&entered, since)?
+                || may_have_waited(context, place, own.mod_revision).await
+            {
+                entered = claim(context, place, since, new_value).await?;
+                if !entered.succeeded {
+                    // An earlier call's withdrawal came first.
+                    continue;
+                }
             }
-            (false, true) => return Err(ClientError::SessionExpired),
-            // An earlier call's withdrawal came first.
-            (false, false) => {}
         }
+        let confirmed = match must_wait(&entered, since)? {
+            true => wait(context, place, since, revision_of(entered.header.as_ref())).await?,
+            false => None,
+        };
+        return Ok(Turn {
+            since,
+            entered: entered.header,
+            confirmed,
+        });
     }
+}
+
+/// Waits with the key that was created at revision `since`, and that this call has written at `written`.
+/// Returns the header of the read that confirms its turn.
+async fn wait(
+    context: &Arc<ServiceContext>,
+    place: &Place,
+    since: i64,
+    written: i64,
+) -> Result<Option<pb::ResponseHeader>, ClientError> {
+    let mut waiter = Waiter {
+        context,
+        withdrawal: Some(withdrawal(place, written)),
+    };
+    wait_queue::wait_for_turn(context, &place.prefix, since).await?;
+    let read = kv::range(context, single(&place.key)).await?;
+    let exists = match first(&read.kvs)?.filter(|own| own.create_revision == since) {
+        // Another call has claimed the key meanwhile, and may still withdraw it.
+        Some(own) if own.mod_revision != written => claim(context, place, since, None).await?.succeeded,
+        own => own.is_some(),
+    };
+    waiter.withdrawal = None;
+    exists.then_some(read.header).ok_or(ClientError::SessionExpired)
 }
 
 fn first(pairs: &[Bytes]) -> Result<Option<KeyValue>, ClientError> {
     pairs.first().map(pair).transpose()
 }
 
-/// Writes the key that was created at revision `since`, with a new `value` or its own. Returns whether that
-/// key still exists.
-async fn write_again(
+/// Returns the second operation of each transaction that [`must_wait`] examines.
+fn read_owner(place: &Place) -> pb::RequestOp {
+    range_op(oldest(&place.prefix))
+}
+
+/// Whether `txn` has found an owner other than the key that was created at revision `since`.
+fn must_wait(txn: &pb::TxnResponse, since: i64) -> Result<bool, ClientError> {
+    Ok(first(pairs_read(txn, 1))?.is_some_and(|owner| owner.create_revision != since))
+}
+
+/// Writes the key that was created at revision `since`, with a new `value` or its own. That voids the
+/// withdrawals of all earlier calls. The transaction succeeds if the key still exists.
+async fn claim(
     context: &ServiceContext,
     place: &Place,
     since: i64,
     value: Option<Bytes>,
-) -> Result<bool, ClientError> {
+) -> Result<pb::TxnResponse, ClientError> {
     let put = pb::PutRequest {
         key: place.key.clone(),
         lease: place.lease,
@@ -106,20 +125,22 @@ async fn write_again(
         value: value.unwrap_or_default(),
         ..Default::default()
     };
+    let put = pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(put)),
+    };
     let request = pb::TxnRequest {
         compare: vec![created_at(&place.key, since)],
-        success: vec![pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestPut(put)),
-        }],
+        success: vec![put, read_owner(place)],
         failure: Vec::new(),
     };
-    Ok(kv::txn(context, request).await?.succeeded)
+    kv::txn(context, request).await
 }
 
-/// Whether the line had an older key at revision `since`, or a compaction hides that.
-async fn may_have_waited(context: &ServiceContext, place: &Place, since: i64) -> bool {
+/// Whether the line had an older key at `revision`, or a compaction hides that. Otherwise the call that wrote
+/// the key at that revision has no withdrawal.
+async fn may_have_waited(context: &ServiceContext, place: &Place, revision: i64) -> bool {
     let request = pb::RangeRequest {
-        revision: since,
+        revision,
         ..oldest(&place.prefix)
     };
     let owner = kv::range(context, request)
@@ -128,34 +149,16 @@ async fn may_have_waited(context: &ServiceContext, place: &Place, since: i64) ->
     !owner.is_ok_and(|owner| owner.is_some_and(|owner| owner.key == place.key))
 }
 
-/// Returns the transaction that deletes the key from revision `since`, unless another call may hold the lock
-/// with it. The call that created the key gets the lock without a write, so only its own withdrawal can rule
-/// that out.
-fn withdrawal(place: &Place, since: i64, is_creator: bool) -> pb::TxnRequest {
-    let is_oldest = pb::Compare {
-        range_end: wait_queue::end_of(&place.prefix),
-        result: pb::compare::CompareResult::Greater.into(),
-        ..created_at(&place.prefix, since - 1)
-    };
-    let was_written_again = pb::Compare {
+/// Returns the transaction that deletes the key unless it was written after revision `written`.
+fn withdrawal(place: &Place, written: i64) -> pb::TxnRequest {
+    let is_unchanged = pb::Compare {
         target: pb::compare::CompareTarget::Mod.into(),
-        result: pb::compare::CompareResult::Greater.into(),
-        target_union: Some(pb::compare::TargetUnion::ModRevision(since)),
+        target_union: Some(pb::compare::TargetUnion::ModRevision(written)),
         ..created_at(&place.key, 0)
     };
-    let unless_held = pb::request_op::Request::RequestTxn(pb::TxnRequest {
-        compare: [is_oldest]
-            .into_iter()
-            .chain(is_creator.then_some(was_written_again))
-            .collect(),
-        success: Vec::new(),
-        failure: vec![delete_op(place.key.clone())],
-    });
     pb::TxnRequest {
-        compare: vec![created_at(&place.key, since)],
-        success: vec![pb::RequestOp {
-            request: Some(unless_held),
-        }],
+        compare: vec![is_unchanged],
+        success: vec![delete_op(place.key.clone())],
         failure: Vec::new(),
     }
 }
@@ -174,14 +177,24 @@ impl Drop for Waiter<'_> {
         let context = self.context.for_cleanup();
         self.context.tasks.spawn(async move {
             for attempt in 1.. {
-                match kv::txn(&context, withdrawal.clone()).await {
-                    Ok(_) => return,
-                    Err(error) if matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded) && error != ClientError::Stopped && attempt < WITHDRAWAL_ATTEMPTS => {
-                        tokio::time::sleep(WITHDRAWAL_PAUSE).await;
-                    }
-                    Err(error) => return tracing::warn!(%error, "failed to delete a waiter's key; it remains until its lease ends"),
+                let Err(error) = kv::txn(&context, withdrawal.clone()).await else {
+                    return;
+                };
+                let is_transient = matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
+                    && error != ClientError::Stopped;
+                if !is_transient || attempt == WITHDRAWAL_ATTEMPTS || !all_members_claim(&context.node) {
+                    return tracing::warn!(%error, "failed to delete a waiter's key; it remains until its lease ends");
                 }
+                tokio::time::sleep(WITHDRAWAL_PAUSE).await;
             }
         });
     }
+}
+
+/// Whether every member is known to [`claim`] a key. Release 0.10.0 grants a lock without that write, so a
+/// late withdrawal could release the lock.
+fn all_members_claim(node: &Node) -> bool {
+    let claims = |peer: PeerStatus| !peer.release.starts_with("0.10.");
+    (node.members().iter())
+        .all(|member| member.id == node.id() || node.peer_status(member.id).is_some_and(claims))
 }
