@@ -29,6 +29,18 @@ impl HttpSettings {
             advertised_hosts: advertised.map(|url| url.host().to_owned()).collect(),
         }
     }
+
+    /// Returns the rules for web pages on the metrics listeners. As in etcd, `--host-whitelist` restricts no
+    /// program there, so its names only add to those that browsers may use. Any origin may ask, because these
+    /// listeners change nothing, and send no CORS headers.
+    pub(crate) fn for_metrics(&self) -> Self {
+        let mut settings = self.clone();
+        settings.origins = AllowList::parse("*");
+        if !settings.hosts.allows_all() {
+            settings.advertised_hosts.append(&mut settings.hosts.names);
+        }
+        settings
+    }
 }
 
 /// A set of names, in which `*` stands for every name.

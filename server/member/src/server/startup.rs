@@ -73,6 +73,7 @@ impl Bound {
         let metrics_site = Site {
             grpc: None,
             endpoints: Some((Surface::Metrics, endpoints.clone())),
+            endpoint_rules: Arc::new(config.http.for_metrics()),
             http2: Http2Settings {
                 max_concurrent_streams: config.limits.max_concurrent_streams,
                 keepalive: config.keepalive,

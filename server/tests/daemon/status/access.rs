@@ -8,9 +8,11 @@ use crate::daemon::secure::{Authority, channel, connector, secured};
 
 /// Sends a request with `headers`, each of which ends its line. Returns the whole response.
 async fn exchange(member: &Member, target: &str, headers: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", member.ports.client))
-        .await
-        .expect("listening");
+    exchange_at(member.ports.client, target, headers, body).await
+}
+
+async fn exchange_at(port: u16, target: &str, headers: &str, body: &str) -> String {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("listening");
     let length = body.len();
     let request = format!(
         "{target} HTTP/1.1\r\nHost: m\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
@@ -66,6 +68,30 @@ async fn a_browser_may_use_an_advertised_name() {
             "200",
             "{target}"
         );
+    }
+}
+
+#[tokio::test]
+async fn the_metrics_listener_refuses_only_browsers_under_a_foreign_name() {
+    const BROWSER: &str = "User-Agent: Mozilla/5.0\r\n";
+    const PROMETHEUS: &str = "User-Agent: Prometheus/3.5.0\r\n";
+    for (flags, browser_status) in [
+        (&[][..], "421"),
+        (&["--host-whitelist=other"], "421"),
+        (&["--host-whitelist=other,m"], "200"),
+        (&["--host-whitelist=*"], "200"),
+        (&["--advertise-client-urls=http://m:2379"], "200"),
+    ] {
+        let member = Member::start(flags).await;
+        for (target, headers, status) in [
+            ("GET /metrics", BROWSER, browser_status),
+            ("GET /metrics", PROMETHEUS, "200"),
+            ("GET /livez", BROWSER, "200"),
+            ("GET /livez", "Origin: https://example.com\r\n", "200"),
+        ] {
+            let response = exchange_at(member.ports.metrics, target, headers, "").await;
+            assert_eq!(&response[9..12], status, "{flags:?}: {target}, {headers}");
+        }
     }
 }
 

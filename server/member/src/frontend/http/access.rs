@@ -1,4 +1,4 @@
-//! The rules that keep web pages away from the client listeners. Neither authenticates a client.
+//! The rules that keep web pages away from the listeners. Neither authenticates a client.
 //!
 //! * **Origin.** A browser sends a form, a simple POST or a WebSocket to any site that a page names, and only
 //!   hides the response. So a request from another origin is refused unless `--cors` lists that origin.
@@ -37,6 +37,16 @@ pub(crate) fn refuse<B>(settings: &HttpSettings, arrival: &Arrival, request: &Re
         return Some(refusal);
     }
     refuse_origin(&settings.origins, arrival, request)
+}
+
+/// Whether `request` is the call of a gRPC library, for which `origin` is ordinary metadata. A browser sends
+/// this content type to another origin only after a preflight, which is refused, and uses HTTP/2 only where
+/// it also rates the site.
+fn is_from_grpc_library<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && content_type.is_some_and(|value| value == "application/grpc" || value == "application/grpc+proto")
+        && !request.headers().contains_key(FETCH_SITE)
 }
 
 fn refuse_host<B>(settings: &HttpSettings, request: &Request<B>) -> Option<Reply> {
@@ -104,7 +114,7 @@ fn refuse_origin<B>(origins: &AllowList, arrival: &Arrival, request: &Request<B>
             authority_of(request).as_deref().unwrap_or(&arrival.authority),
         ),
     };
-    if is_own || lists(origins, &origin) {
+    if is_own || lists(origins, &origin) || is_from_grpc_library(request) {
         return None;
     }
     tracing::warn!(
@@ -214,6 +224,34 @@ mod tests {
             ("", "", false),
         ] {
             assert_eq!(is_origin_of(origin, authority), is_own, "{origin} at {authority}");
+        }
+    }
+
+    #[test]
+    fn only_a_grpc_library_may_send_any_origin() {
+        let arrival = Arrival {
+            is_secure: true,
+            authority: "m:2379".to_owned(),
+        };
+        for (version, content_type, site, is_served) in [
+            (Version::HTTP_2, "application/grpc", None, true),
+            (Version::HTTP_2, "application/grpc", Some("cross-site"), false),
+            (Version::HTTP_2, "text/plain", None, false),
+            (Version::HTTP_11, "application/grpc", None, false),
+        ] {
+            let mut request = Request::post("/etcdserverpb.KV/Put")
+                .version(version)
+                .header(header::ORIGIN, "https://billing.example")
+                .header(header::CONTENT_TYPE, content_type);
+            if let Some(site) = site {
+                request = request.header(FETCH_SITE, site);
+            }
+            let refusal = refuse_origin(&AllowList::default(), &arrival, &request.body(()).unwrap());
+            assert_eq!(
+                refusal.is_none(),
+                is_served,
+                "{version:?} {content_type} {site:?}"
+            );
         }
     }
 

@@ -46,8 +46,9 @@ use crate::base::key_text::bounded;
 use crate::base::woken::when_woken;
 use crate::base::workers::Pool;
 use crate::config::Keepalive;
+use crate::config::http::HttpSettings;
 use crate::frontend::gateway::{self, GatewayBody, Session};
-use crate::frontend::http::access::Arrival;
+use crate::frontend::http::access::{self, Arrival};
 use crate::frontend::http::{Endpoints, Surface};
 use crate::rpc::fairness::BACKLOG_BYTES_MAX;
 use crate::rpc::grpc::is_endless;
@@ -132,6 +133,8 @@ pub struct Site<G> {
     pub grpc: Option<G>,
     /// Plain HTTP; none on listeners that have gRPC alone.
     pub endpoints: Option<(Surface, Endpoints)>,
+    /// The rules for web pages on a listener that has only the endpoints.
+    pub endpoint_rules: Arc<HttpSettings>,
     /// HTTP/2 settings.
     pub http2: Http2Settings,
     /// When to stop.
@@ -228,7 +231,7 @@ impl<G: Grpc> Site<G> {
         context: &Arc<HttpContext>,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
-        // This precedes the check for gRPC, because a web page chooses its content type.
+        // These rules apply to gRPC too, because a web page chooses its content type.
         if let Some(web) = &context.web
             && let Some(refusal) = web.refuse(&context.arrival, &request)
         {
@@ -279,7 +282,12 @@ impl<G: Grpc> Site<G> {
                 }
                 return response.map(EitherBody::Right);
             }
-            (Some((surface, endpoints)), None) => web::answer_endpoint(endpoints, *surface, &request).await,
+            (Some((surface, endpoints)), None) => {
+                match access::refuse(&self.endpoint_rules, &context.arrival, &request) {
+                    Some(refusal) => refusal,
+                    None => web::answer_endpoint(endpoints, *surface, &request).await,
+                }
+            }
             (None, _) => crate::frontend::http::not_found(),
         };
         reply.map(|body| EitherBody::Left(SiteBody::Plain(body)))
