@@ -9,7 +9,7 @@ use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::v3electionpb::LeaderResponse;
 use kelson_proto::v3lockpb::LockResponse;
 
-use super::session::{LOW_COST, Session, assert_invalid_token, password_of, start};
+use super::session::{LOW_COST, Session, assert_invalid_token, start};
 use crate::api::differences::Difference;
 use crate::api::harness::Cluster;
 
@@ -241,7 +241,7 @@ async fn a_new_password_ends_the_streams_and_the_waits_of_the_old_one() {
     leaders.message().await.unwrap().unwrap();
     let change = async {
         waiters(2).await;
-        root.change_password("user", &password_of("user")).await.unwrap();
+        root.change_password("user", "another").await.unwrap();
         root.put("a").await.unwrap();
     };
     let (waited, ()) = tokio::join!(in_time("the lock's end", lock(&user)), change);
@@ -252,8 +252,10 @@ async fn a_new_password_ends_the_streams_and_the_waits_of_the_old_one() {
     assert_eq!(observed.unwrap_err().message(), "etcdserver: invalid auth token");
     assert_eq!(unrelated.next().await.events.len(), 1);
 
-    let mut new = user.login("user").await.watch();
+    let mut new = user.try_login("user", "another").await.unwrap().watch();
     new.created(on_key("a")).await;
+    // A playbook sets the same password in every run.
+    root.change_password("user", "another").await.unwrap();
     root.put("a").await.unwrap();
     assert_eq!(new.next().await.events.len(), 1);
 }

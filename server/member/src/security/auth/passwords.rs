@@ -61,15 +61,29 @@ impl Passwords {
         })
     }
 
-    /// Returns a salted hash in the form that etcd writes.
-    pub(crate) async fn hash(&self, waiter: Waiter<'_>, password: String) -> Result<Secret, ClientError> {
+    /// Returns a salted hash in the form that etcd writes. If the `current` hash is one of this password and
+    /// has the configured cost, it is returned, so that the user's streams continue.
+    pub(crate) async fn hash(
+        &self,
+        waiter: Waiter<'_>,
+        password: String,
+        current: Option<Secret>,
+    ) -> Result<Secret, ClientError> {
         // Before the queue, which would otherwise hold passwords of any size.
         check_length(&password)?;
         let (cost, turn) = (self.cost, self.changes.enter(waiter, 1, None).await?);
         let hashing = tokio::task::spawn_blocking(move || {
             // Held by the work, so that a client that cancels its calls cannot start more threads.
             let _turn = turn;
-            hash_password(&password, cost)
+            let is_reusable = |hash: &Secret| {
+                str::from_utf8(hash.expose()).is_ok_and(|hash| {
+                    hash.starts_with(&format!("$2a${cost:02}$"))
+                        && bcrypt::verify(&password, hash).unwrap_or(false)
+                })
+            };
+            current
+                .filter(is_reusable)
+                .map_or_else(|| hash_password(&password, cost), Ok)
         });
         hashing.await.map_err(|_stopping| ClientError::Stopped)?
     }
@@ -172,7 +186,7 @@ mod tests {
     async fn passwords_of_up_to_72_bytes_are_hashed_and_verified() {
         let (passwords, longest, backlog) = (Passwords::new(4).unwrap(), "p".repeat(72), Backlog::default());
         let waiter = waiter(&backlog);
-        let hash = passwords.hash(waiter, longest.clone()).await.unwrap();
+        let hash = passwords.hash(waiter, longest.clone(), None).await.unwrap();
         assert!(hash.expose().starts_with(b"$2a$04$"));
         let attempts = [(longest, true), ("p".repeat(80), true), ("p".repeat(71), false)];
         for (password, expected) in attempts.iter().chain(&attempts) {
@@ -181,11 +195,21 @@ mod tests {
                 Ok(*expected)
             );
         }
-        let too_long = passwords.hash(waiter, "p".repeat(73)).await;
+        let too_long = passwords.hash(waiter, "p".repeat(73), None).await;
         assert!(too_long.unwrap_err().text().contains("72 bytes"));
         for malformed in [&b""[..], b"\xff", &[b'$'; 60]] {
             let verified = passwords.verify(waiter, String::new(), Secret::new(malformed));
             assert_eq!(verified.await, Ok(false));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_hash_is_kept_only_for_the_same_password_and_cost() {
+        let (passwords, backlog) = (Passwords::new(4).unwrap(), Backlog::default());
+        for (password, cost, is_kept) in [("same", 4, true), ("other", 4, false), ("same", 5, false)] {
+            let current = hash_password(password, cost).unwrap();
+            let hash = passwords.hash(waiter(&backlog), "same".into(), Some(current.clone()));
+            assert_eq!(hash.await.unwrap() == current, is_kept, "{password} {cost}");
         }
     }
 
@@ -230,7 +254,10 @@ mod tests {
         let no_thread = passwords.logins.acquire().await;
         assert!(verify("guess", &guessed).now_or_never().is_none());
         assert_eq!(verify("right", &other).now_or_never(), Some(Ok(true)));
-        passwords.hash(waiter(&backlog), "new".into()).await.unwrap();
+        passwords
+            .hash(waiter(&backlog), "new".into(), None)
+            .await
+            .unwrap();
         assert!(verify("right", &guessed).now_or_never().is_none());
         drop(no_thread);
         assert_eq!(verify("right", &guessed).await, Ok(true));

@@ -69,7 +69,7 @@ pub async fn user_add(
                 .shared
                 .authenticator
                 .passwords
-                .hash(context.waiter(), request.password)
+                .hash(context.waiter(), request.password, None)
                 .await?,
         )
     } else {
@@ -92,11 +92,12 @@ pub async fn user_change_password(
     let hash = if request.password.is_empty() {
         hashed_password(&request.hashed_password)?
     } else {
+        let current = (context.reader().auth().user(&request.name)).and_then(|user| user.hash.clone());
         context
             .shared
             .authenticator
             .passwords
-            .hash(context.waiter(), request.password)
+            .hash(context.waiter(), request.password, current)
             .await?
     };
     let user = request.name;
