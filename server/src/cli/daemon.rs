@@ -63,7 +63,7 @@ fn serve(
         note.log();
     }
     inline_comments::warn(environment);
-    if let Err(cause) = inline_comments::check_data_dir(environment) {
+    if let Err(cause) = inline_comments::check_data_dir(environment, &config.data_dir) {
         return refuse(&cause);
     }
     tracing::info!(args = ?config.arguments, "Running: ");

@@ -151,8 +151,11 @@ fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     }
 }
 
-/// Replaces a file that a former process left at `path`.
+/// Replaces a socket that a former process left at `path`, but no file with data.
 fn bind_unix(path: &Path) -> io::Result<Listening> {
+    if fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.len() > 0) {
+        return Err(io::Error::other("a file that is not a socket has that path"));
+    }
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -164,4 +167,20 @@ fn bind_unix(path: &Path) -> io::Result<Listening> {
         inode: fs::symlink_metadata(path)?.ino(),
     };
     Ok(Listening::Unix { file, listener })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_socket_replaces_a_socket_but_no_data() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (socket, file) = (scratch.path().join("socket"), scratch.path().join("file"));
+        drop(UnixListener::bind(&socket).unwrap());
+        assert!(bind_unix(&socket).is_ok());
+        fs::write(&file, "data").unwrap();
+        assert!(bind_unix(&file).is_err());
+        assert_eq!(fs::read(&file).unwrap(), b"data");
+    }
 }
