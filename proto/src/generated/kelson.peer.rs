@@ -526,7 +526,7 @@ pub struct HistoryReport {
     #[prost(bool, tag = "4")]
     pub lists_receiver: bool,
 }
-/// What a peer must know to take over the watchers that the sender turns away.
+/// What a peer must know to take over the watchers that the sender turns away, and to prune the archive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServingReport {
     #[prost(bool, tag = "1")]
@@ -538,6 +538,9 @@ pub struct ServingReport {
     /// the oldest revision at which such a watcher would resume; absent: it turns none away
     #[prost(uint64, optional, tag = "4")]
     pub resumes_from: ::core::option::Option<u64>,
+    /// in seconds; 0: it has no archive, or does not say
+    #[prost(uint64, tag = "5")]
+    pub archive_retention: u64,
 }
 /// The health of the sender. Times are in microseconds; `DiskState` in raft/src/health/disk.rs explains them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -168,6 +168,7 @@ fn the_handshake_and_the_reports_keep_their_bytes() {
                 compacted: 2,
                 ring_began_at: 3,
                 resumes_from: Some(4),
+                archive_retention: 0,
             }),
         },
     );

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kelson_proto::peer::{self, ServingReport};
@@ -47,6 +47,8 @@ pub struct PeerStatus {
     pub links: Vec<u64>,
     /// Whether the peer's machine has refused the newest dial since the report, so that its process is gone.
     pub is_stopped: bool,
+    /// How long the peer keeps archived changes; zero if it does not say.
+    pub archive_retention: Duration,
     /// See [`ServingReport::resumes_from`].
     resumes_from: Option<u64>,
 }
@@ -71,6 +73,8 @@ pub(crate) struct PeerStatuses {
     store: StoreReader,
     /// Whether this member sends watchers away while it is unable to serve.
     pub(crate) moves_watchers: AtomicBool,
+    /// See [`ServingReport::archive_retention`].
+    pub(crate) archive_retention: AtomicU64,
     outage: Mutex<Option<Outage>>,
     peers: Mutex<BTreeMap<u64, PeerStatus>>,
 }
@@ -81,6 +85,7 @@ impl PeerStatuses {
         Self {
             store,
             moves_watchers: AtomicBool::new(false),
+            archive_retention: AtomicU64::new(0),
             outage: Mutex::default(),
             peers: Mutex::default(),
         }
@@ -105,6 +110,7 @@ impl PeerStatuses {
         ServingReport {
             is_unable: outage.is_some_and(|outage| outage.ended.is_none()),
             resumes_from: self.resumes_from(),
+            archive_retention: self.archive_retention.load(Ordering::Relaxed),
             compacted: self.store.compacted().unwrap_or(0),
             ring_began_at: self
                 .store
@@ -177,6 +183,7 @@ impl PeerStatuses {
             ring_began_at: serving.ring_began_at,
             links: links.copied().take(MEMBERS_MAX).collect(),
             is_stopped: false,
+            archive_retention: Duration::from_secs(serving.archive_retention),
             resumes_from: serving.resumes_from,
         };
         self.peers.lock().insert(peer, status);

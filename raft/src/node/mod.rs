@@ -381,6 +381,12 @@ impl Node {
             .store(is_enabled, std::sync::atomic::Ordering::Relaxed);
     }
 
+    /// Tells the peers how long this member keeps archived changes, so that none of them prunes earlier.
+    pub fn report_archive_retention(&self, retention: Duration) {
+        let statuses = &self.inner.changes.local.context.directory.statuses;
+        (statuses.archive_retention).store(retention.as_secs(), std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Returns a receiver of `(leader, term)` that wakes when either changes.
     pub fn leader_changes(&self) -> watch::Receiver<(u64, u64)> {
         self.inner.leader_changes.clone()

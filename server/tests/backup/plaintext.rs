@@ -39,13 +39,15 @@ async fn only_a_new_destination_is_refused() {
             true => (vec![KEY, &url], ".zst"),
             false => ([&[KEY][..], &SCHEDULE].concat(), ".db"),
         };
-        members[0].start_with(command_in(&kelson(), scratch.path()).args(&flags));
-        assert!(!members[0].ended().await.success());
-        assert!(
-            members[0].log().contains("--allow-plaintext-backups"),
-            "{}",
-            members[0].log()
-        );
+        for heals in ["--self-heal=false", "--self-heal"] {
+            members[0].start_with(command_in(&kelson(), scratch.path()).args(&flags).arg(heals));
+            assert!(!members[0].ended().await.success());
+            assert!(
+                members[0].log().contains("--allow-plaintext-backups"),
+                "{}",
+                members[0].log()
+            );
+        }
         let backups = scratch.path().join("backups");
         assert_eq!(count_files(&backups, ending), 0);
 

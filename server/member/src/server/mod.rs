@@ -116,7 +116,7 @@ pub type Exit = Result<(), String>;
 /// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
 pub async fn run_in(mut host: Host, config: Config) -> Exit {
     log_configuration(&config);
-    if let Err(cause) = plaintext_backups::refuse_new_destination(&config).await {
+    if let Err(cause) = plaintext_backups::refuse_new_destination(&config, false).await {
         return failed(&ServerError::Start(cause));
     }
     let (mut found, mut may_discard) = (None, true);
@@ -378,11 +378,13 @@ impl Server {
         }
         let archive = config.archive.clone();
         if let Some(location) = archive.location {
+            self.node.report_archive_retention(archive.retention);
             let (node, options) = (
                 self.node.clone(),
                 Options {
                     // The start has already checked a directory.
                     needs_precedent: is_plaintext && plaintext_backups::local_archive(config).is_none(),
+                    allows_plaintext: archive.allows_plaintext,
                     ..Options::new(archive.retention, archive.recipients)
                 },
             );

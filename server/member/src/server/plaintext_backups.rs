@@ -34,15 +34,16 @@ pub(super) fn is_unintended(config: &Config) -> bool {
         && !archive.allows_plaintext
 }
 
-/// Fails if the member is known to begin such backups in a new destination.
-pub(super) async fn refuse_new_destination(config: &Config) -> Result<(), String> {
+/// Fails if the member is known to begin such backups in a new destination. `is_founder` says that the
+/// member is about to bootstrap a cluster, which has no earlier backups.
+pub(super) async fn refuse_new_destination(config: &Config, is_founder: bool) -> Result<(), String> {
     if !is_unintended(config) {
         return Ok(());
     }
     if let Some(schedule) = config
         .auto_backup
         .as_ref()
-        .filter(|schedule| !may_continue(config, &schedule.directory))
+        .filter(|schedule| is_founder || !may_continue(config, &schedule.directory))
     {
         let directory = schedule.directory.clone();
         let scan = tokio::time::timeout(PATIENCE, spawn_blocking(move || is_new(&directory)));
@@ -50,7 +51,8 @@ pub(super) async fn refuse_new_destination(config: &Config) -> Result<(), String
             return Err(plaintext_refusal("--auto-backup-dir"));
         }
     }
-    let is_excused = local_archive(config).is_some_and(|directory| may_continue(config, directory));
+    let is_excused =
+        local_archive(config).is_some_and(|directory| !is_founder && may_continue(config, directory));
     let location = config.archive.location.as_ref().filter(|_| !is_excused);
     if let Some(Ok(bucket)) = location.map(|location| ObjectBucket::open(location, User::Member, Vec::new()))
         && let Ok(Ok(false)) = tokio::time::timeout(PATIENCE, has_plaintext(&bucket)).await
@@ -99,8 +101,13 @@ pub(super) async fn note_destination(config: &Config) {
     if config.storage.keys != KeySource::None {
         let path = config.data_dir.join("member").join(data_dir::PLAINTEXT_BACKUPS);
         let directories = plaintext_directories(config);
+        // An unchanged file is left alone, because a crash during the write could empty it.
+        let write = move || match std::fs::read_to_string(&path) {
+            Ok(former) if former == directories => Ok(()),
+            _ => std::fs::write(path, directories),
+        };
         // Without the file, the next start only refuses less.
-        let _ = spawn_blocking(move || std::fs::write(path, directories)).await;
+        let _ = spawn_blocking(write).await;
     }
 }
 

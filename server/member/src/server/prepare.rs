@@ -196,6 +196,11 @@ impl<'p> Preparation<'p> {
                     disk.data == Data::None && disk.cluster == Evidence::None,
                     "bootstrapping a cluster that is known to exist"
                 );
+                if config.membership.self_heal || config.self_add.is_some() {
+                    super::plaintext_backups::refuse_new_destination(config, true)
+                        .await
+                        .map_err(failure)?;
+                }
                 let initial = self.initial.take().expect("the peers were asked");
                 let identity = Identity {
                     member_id: initial.member_id,

@@ -286,19 +286,36 @@ async fn an_older_disk_leaves_alone_an_archive_that_is_mounted_late() {
 }
 
 #[tokio::test]
-async fn a_follower_without_a_recipient_warns_and_writes_no_plaintext() {
+async fn members_without_a_recipient_warn_and_write_no_plaintext() {
     let scratch = tempfile::tempdir().unwrap();
     let archive = Archive::in_directory(scratch.path());
     let recipient = format!(
         "--archive-recipient={}",
         age::pq::Identity::generate().to_public()
     );
-    let mut members = cluster::<3>(scratch.path(), "m");
-    archive.start(&mut members[..2], &[&recipient]).await;
+    let mut members = cluster::<5>(scratch.path(), "m");
+    archive.start(&mut members[..3], &[&recipient]).await;
     archive.reaches(1).await;
-    archive.start(&mut members[2..], &[]).await;
+    archive
+        .start(&mut members[3..4], &["--allow-plaintext-backups"])
+        .await;
     Client::of(&members[0]).await.put("k", b"secret", 0).await;
-    members[2].logs("other members encrypt the archive").await;
+    members[3].logs("other members encrypt the archive").await;
+    members[3].kill();
+    // Without that flag, a member writes no plaintext even as the leader.
+    archive.start(&mut members[4..], &["--leader-priority=9"]).await;
+    members[4].logs("to stop encrypting").await;
+    let client = members[4].client();
+    eventually("its leadership", async || {
+        let status = client.status().await;
+        status.is_ok_and(|status| {
+            status
+                .header
+                .is_some_and(|header| header.member_id == status.leader)
+        })
+    })
+    .await;
+    archive.reaches(client.put("k", "another secret").await).await;
     assert!(
         archive
             .files("")

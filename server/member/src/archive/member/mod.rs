@@ -49,6 +49,8 @@ pub(crate) struct Options {
     pub recipients: Recipients,
     /// Whether the archiver may write only into an archive that has unencrypted files already.
     pub needs_precedent: bool,
+    /// Whether an archiver without a recipient may write into a timeline whose files are all encrypted.
+    pub allows_plaintext: bool,
     /// The length of the seconds in which the archiver's timers are given. A simulation shortens it.
     pub second: Duration,
     pub queue_bytes: usize,
@@ -60,6 +62,7 @@ impl Options {
             retention,
             recipients,
             needs_precedent: false,
+            allows_plaintext: false,
             second: Duration::from_secs(1),
             queue_bytes: QUEUE_BYTES,
         }
@@ -92,6 +95,8 @@ pub(crate) struct Archiver {
     has_met_encryption: AtomicBool,
     /// [`Options::needs_precedent`], until such a file has been found.
     needs_precedent: AtomicBool,
+    /// See [`Options::allows_plaintext`].
+    allows_plaintext: bool,
     /// Whether segments arrive faster than they are compressed.
     is_behind: AtomicBool,
     /// Whether the last attempt at a base has failed.
@@ -149,6 +154,7 @@ impl Archiver {
             recipients: options.recipients,
             has_met_encryption: AtomicBool::new(false),
             needs_precedent: options.needs_precedent.into(),
+            allows_plaintext: options.allows_plaintext,
             is_behind: AtomicBool::new(false),
             has_base_failed: AtomicBool::new(false),
             newest_file: tokio::sync::Mutex::default(),

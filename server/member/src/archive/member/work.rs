@@ -154,6 +154,13 @@ impl Archiver {
         }
         let mut catalog = Catalog::list(&*self.bucket, Some(timeline)).await?;
         let listing = catalog.timelines.pop().unwrap_or_default();
+        let is_encrypted = listing.files().next().is_some() && listing.files().all(|file| file.is_encrypted);
+        if is_encrypted && !self.recipients.encrypts() && !self.allows_plaintext {
+            return Err(io::Error::other(
+                "other members encrypt the archive, and this one would write plaintext. Give it their \
+                 --archive-recipient, or give --allow-plaintext-backups to stop encrypting",
+            ));
+        }
         // A listed segment was committed before the listing. After this read barrier, the member has
         // therefore applied it, unless it stems from another history.
         let is_fresh = self.node.read_index().await.is_ok();
@@ -161,9 +168,14 @@ impl Archiver {
         let compare = |end| Some((end, store.feed().has_passed(timeline, &end)?));
         let passed = listing.ends().filter_map(compare).collect();
         let is_current = store.timeline().is_some_and(|current| current.id == timeline);
+        let members = self.node.members();
+        let peers = members
+            .iter()
+            .filter_map(|member| self.node.peer_status(member.id));
         Ok(Box::new(Findings {
             passed: (is_fresh && is_current).then_some(passed),
-            has_peers: self.node.members().len() > 1,
+            has_peers: members.len() > 1,
+            peers_retention: peers.map(|peer| peer.archive_retention).max().unwrap_or_default(),
             data_bytes: store.projected_in_use(),
             listing,
         }))

@@ -91,7 +91,7 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("archive-recipient", Text, "", Served,
             "Public age keys, separated by commas, that encrypt the archive and scheduled backups. Kelson only."),
         flag("allow-plaintext-backups", Bool, "false", Served,
-            "Let a member with an encryption key write an archive or scheduled backups without --archive-recipient. Kelson only."),
+            "Write backups without --archive-recipient, even if the data or the archive is encrypted. Kelson only."),
         flag("response-memory-bytes", Uint, "0", Served,
             "Memory for responses that clients have not read yet; 0: 1 GiB; at least 16 MiB. Kelson only."),
         flag("worker-threads", Text, "auto", Served,

@@ -62,6 +62,8 @@ pub(in crate::archive::member) struct Findings {
     /// barrier failed: the member may then lag behind its own history's segments.
     pub passed: Option<BTreeMap<Boundary, bool>>,
     pub has_peers: bool,
+    /// The longest retention that a peer has reported. This member may lack the flag by mistake.
+    pub peers_retention: Duration,
     pub data_bytes: u64,
 }
 
@@ -433,7 +435,8 @@ impl TimelineSurvey {
         if self.duty != Duty::All || self.time_to_prune(rules, view.now).is_some() {
             return self.settle(rules, view);
         }
-        let (timeline, files) = (self.timeline, listing.expired(rules.retention, longest));
+        let retention = rules.retention.max(findings.peers_retention);
+        let (timeline, files) = (self.timeline, listing.expired(retention, longest));
         self.begin(Stage::Pruning, Upkeep::Prune { timeline, files }, actions);
     }
 

@@ -114,6 +114,7 @@ struct World {
     url: &'static str,
     is_leader: bool,
     has_peers: bool,
+    peers_retention: Duration,
     has_quorum: bool,
     /// Whether clients write.
     is_busy: bool,
@@ -147,6 +148,7 @@ impl World {
             url: "usual",
             is_leader: true,
             has_peers: false,
+            peers_retention: Duration::ZERO,
             has_quorum: true,
             is_busy: true,
             refused: Vec::new(),
@@ -314,6 +316,7 @@ impl World {
                 Box::new(Findings {
                     passed: self.has_quorum.then_some(passed),
                     has_peers: self.has_peers,
+                    peers_retention: self.peers_retention,
                     data_bytes: 0,
                     listing,
                 })
@@ -389,6 +392,17 @@ fn pruning_keeps_the_retention_and_waits_five_minutes_after_each_start() {
         (2 * RULES.retention..4 * RULES.retention).contains(&kept),
         "{kept:?}"
     );
+}
+
+#[test]
+fn pruning_keeps_the_longest_retention_of_any_member() {
+    let mut world = World::new();
+    world.peers_retention = Duration::from_secs(90 * 86_400);
+    world.run(3000);
+    assert_eq!(world.count("deletion"), 0);
+    world.peers_retention = Duration::ZERO;
+    world.run(1000);
+    assert!(world.count("deletion") > 0);
 }
 
 #[test]
