@@ -121,6 +121,21 @@ async fn a_revision_that_clients_may_have_seen_is_refused() {
 }
 
 #[tokio::test]
+async fn a_snapshot_without_auth_replaces_a_member_with_auth_only_on_request() {
+    let (scratch, _source, _) = saved().await;
+    let mut members = cluster::<1>(scratch.path(), "m");
+    start_all(&mut members, &kelson(), &[]).await;
+    let [mut member] = members;
+    member.client().enable_auth("p").await;
+    member.kill();
+    assert_refused(&member, LINE, "--allow-weaker-auth");
+    member
+        .restore(&kelson(), &format!("{LINE} --allow-weaker-auth"))
+        .unwrap();
+    member.restore(&kelson(), LINE).unwrap();
+}
+
+#[tokio::test]
 async fn the_flags_of_another_member_are_refused() {
     let (scratch, _source, _) = saved().await;
     let mut members = cluster::<2>(scratch.path(), "m");

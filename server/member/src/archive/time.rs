@@ -13,6 +13,11 @@ pub fn format(time_ms: u64) -> String {
     format!("{:.3}", timestamp(Duration::from_millis(time_ms)))
 }
 
+/// Whether [`parse`] takes `text` for a time that is relative to the clock.
+pub fn is_relative(text: &str) -> bool {
+    text.trim_end().ends_with("ago")
+}
+
 /// Parses an RFC 3339 time, or one that is relative to `now_ms`, such as `10m ago`.
 pub fn parse(text: &str, now_ms: u64) -> Result<u64, String> {
     let text = text.trim();

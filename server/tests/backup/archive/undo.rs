@@ -218,6 +218,10 @@ async fn random_selections_of_random_histories_are_undone_as_in_the_model() {
         archive.run("history --by bob").unwrap().lines().count(),
         by_bob.count()
     );
+    for times in ["--since 1hago", "--from-revision 2 --until 0sago"] {
+        let error = undo(&format!("{times} --apply")).unwrap_err();
+        assert!(error.contains("moves with the clock"), "{error}");
+    }
     let error = undo("--since 2000-01-01T00:00:00Z --by bobb").unwrap_err();
     assert!(
         error.contains("the authors of those changes include ann, bob"),

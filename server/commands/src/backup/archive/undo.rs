@@ -59,6 +59,13 @@ struct Request {
 
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let times = source::period(arguments)?;
+    let is_relative = |name| arguments.given(name).is_some_and(time::is_relative);
+    if arguments.is_set("apply")? && (is_relative("since") || is_relative("until")) {
+        return Err(CommandError::syntax(
+            "a relative time moves with the clock, so --apply could undo other changes than the plan has shown. Run the \
+             command without --apply, and then replace the times with the revisions that it prints",
+        ));
+    }
     let has_start_time = arguments.is_given("since");
     let undo = Undo::of(
         arguments,

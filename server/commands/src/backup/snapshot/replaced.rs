@@ -26,6 +26,7 @@ use kelson_member::import::adoption::{Source, etcd_paths};
 /// What can be read of a stopped member of Kelson or of etcd.
 pub(super) struct Replaced {
     pub revision: u64,
+    pub has_auth: bool,
     /// The id of its cluster, if it is Kelson's and names one.
     cluster_id: Option<u64>,
     /// The member's peer URLs; empty if its files do not name them.
@@ -41,15 +42,21 @@ impl Replaced {
         let member = config.data_dir.join("member");
         let database = Some(member.join("snap").join("db")).filter(|path| path.exists())?;
         let state = if is_bbolt(&database).unwrap_or(false) {
-            let newest =
-                Database::open(&ReadOnlyDisk::new(), &database).and_then(|database| database.newest());
-            newest
-                .map(|(revision, _)| (revision, peer_urls_of_etcd(config), false))
+            Database::open(&ReadOnlyDisk::new(), &database)
+                .and_then(|database| Ok((database.newest()?.0, database.header().auth.is_enabled())))
+                .map(|(revision, has_auth)| (revision, has_auth, peer_urls_of_etcd(config), false))
                 .map_err(CommandError::from)
         } else {
             Rescue::open(&config.data_dir, config.wal_dir.as_deref(), keys)
                 .or_else(|_| Rescue::open(&database, None, keys))
-                .map(|rescue| (rescue.revision(), rescue.peer_urls(), rescue.is_as_restored()))
+                .map(|rescue| {
+                    (
+                        rescue.revision(),
+                        rescue.has_auth(),
+                        rescue.peer_urls(),
+                        rescue.is_as_restored(),
+                    )
+                })
         };
         let warn = |why: &CommandError| {
             say(&format!(
@@ -60,9 +67,10 @@ impl Replaced {
         // A start that is refused leaves no records, and only an import writes `wal-id`.
         let is_unstarted_import = member.join(data_dir::WAL_ID).exists()
             && !has_records(&(Arc::new(ReadOnlyDisk::new()) as _), &config.data_dir).unwrap_or(true);
-        let (revision, peer_urls, is_as_restored) = state.inspect_err(warn).ok()?;
+        let (revision, has_auth, peer_urls, is_as_restored) = state.inspect_err(warn).ok()?;
         Some(Self {
             revision,
+            has_auth,
             peer_urls,
             cluster_id: identity.map(|identity| identity.cluster_id),
             is_unused: is_unstarted_import && is_as_restored,

@@ -133,6 +133,11 @@ impl Rescue {
         self.rescued.store.reader().revision()
     }
 
+    /// Whether the state has auth enabled.
+    pub(crate) fn has_auth(&self) -> bool {
+        self.rescued.store.reader().auth().is_enabled()
+    }
+
     /// The peer URLs of the member itself; none if the state does not list it.
     pub(crate) fn peer_urls(&self) -> Vec<String> {
         let own_id = self.rescued.owner.map(|(_, member)| member);

@@ -58,9 +58,15 @@ pub(super) const COMMAND: Command = Command {
         // For scripts that were written for etcdutl.
         Flag::ignored_value("initial-memory-map-size"),
         WRITE_OUT.ignored(),
-    ], input::FLAGS, KEYS],
+    ], WEAKER_AUTH, input::FLAGS, KEYS],
     run,
 };
+
+/// `kelson cluster restore` has its own check, and sets the variable, which the hosts' release may not know.
+#[rustfmt::skip]
+const WEAKER_AUTH: &[Flag] = &Flag::with_variables("KELSON_", [
+    Flag::switch("allow-weaker-auth", "false", "Replace a member that has auth enabled, although the snapshot does not."),
+]);
 
 /// The flags that this command shares with the server. [`member_config`] reads them with the server's parser.
 const MEMBER_FLAGS: [&str; 6] = [
@@ -105,6 +111,15 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     }
 
     let old_member = Replaced::read(&config, arguments.keys()?);
+    let ends_auth =
+        old_member.as_ref().is_some_and(|member| member.has_auth) && !snapshot.header().auth.is_enabled();
+    if ends_auth && !arguments.is_set("allow-weaker-auth")? {
+        return Err(CommandError::Failed(
+            "the member has auth enabled, and the snapshot does not, so every client that can connect would get full \
+             access. To restore it anyway, add --allow-weaker-auth, and enable auth again before clients can connect"
+                .to_owned(),
+        ));
+    }
     // Clients may have seen every revision up to that of the data that is replaced.
     let old_revision = old_member.as_ref().map_or(0, |member| member.revision);
     let revision_plan = revision_flags
@@ -155,7 +170,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     if is_relative_to_snapshot {
         writeln!(
             output,
-            "warning: if you restore this snapshot again, pass --new-revision, or clients may keep stale caches"
+            "warning: if you restore this snapshot again, pass --new-revision, or clients may keep stale caches. The same \
+             applies now if the cluster was recovered after this snapshot"
         )?;
     }
     if let Some(rescue_report) = rescue_report {

@@ -346,7 +346,7 @@ print_log_summary() {
 restore() { # FLAG..., and the snapshot as standard input
   prepare_directories
   drop_former
-  with_settings "$BINARY" snapshot restore - --replace --data-dir "$DATA_DIR" --wal-dir "$WAL_DIR" "$@"
+  with_settings env KELSON_ALLOW_WEAKER_AUTH=true "$BINARY" snapshot restore - --replace --data-dir "$DATA_DIR" --wal-dir "$WAL_DIR" "$@"
   for DIRECTORY in "$DATA_DIR/member" $WAL_DIR; do chown -R "$OWNER:$GROUP" "$DIRECTORY/"; done
 }
 
