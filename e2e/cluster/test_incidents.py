@@ -288,7 +288,7 @@ def test_all_machines_get_new_addresses(lab):
     recover = "kelson cluster recover . m1=10.0.0.11 m2=10.0.0.12 m3=10.0.0.13 --yes"
     site.interrupt(recover, "==> Start m")
     site.run(recover)
-    site.check(*site.hosts)
+    assert site.check(*site.hosts)[0]["revision"] > 10**12
     site.refuses(recover, "nothing to force")
 
 

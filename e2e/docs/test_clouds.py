@@ -85,6 +85,7 @@ def restore(host: Host) -> None:
     verify_by_the_timer(host)
     host.lose_disk()
     host.run(f"kelson cluster restore {DIRECTORY} --at latest --yes")
+    assert "/unfinished.*" in in_directory(host, "cat .gitignore")
     assert in_directory(host, "kelson get /app/key") == "/app/key\narchived\n"
     in_directory(host, "kelson put /app/later 1")
     wait_for_archive(host, "/app/later")

@@ -149,6 +149,7 @@ fn every_file_is_private_and_no_two_clusters_share_a_secret() {
             "{path}"
         );
     }
+    assert!(workstation.run("cat c/.gitignore").contains("/*.db"));
     for name in ["data.keys", "archive.key", "peer-ca.key"] {
         assert_ne!(files[&format!("c/{name}")], files[&format!("d/{name}")]);
     }

@@ -67,7 +67,7 @@ pub(super) fn check_backups(cluster: &mut Cluster, forecast: &Forecast) -> anyho
                 .iter()
                 .any(|(name, _)| Some(name) == file.as_ref())
         };
-        let wanted = Destinations::of(&site.member.flattened);
+        let wanted = Destinations::required_by(&site.member.flattened);
         let mut changed = wanted.clone().changed_from(site.former_destinations());
         changed.archive = changed.archive.or(wanted
             .archive

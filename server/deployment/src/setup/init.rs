@@ -9,6 +9,7 @@ use super::backup_key::{self, ARCHIVE_KEY};
 use super::clients::Issued;
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file;
+use super::gitignore;
 use super::names::{MemberAddress, check_login};
 use super::peer_list;
 use super::revocation::{self, Revoked};
@@ -87,6 +88,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             let server_names = ServerNames::of(arguments, &names)?;
             let directory = Directory::empty(root)?;
             create(directory, members, archive, ssh_user.as_deref(), &server_names)?;
+            gitignore::hide_snapshots(root)?;
             let names = names.join(", ");
             Ok(write!(
                 output,

@@ -25,6 +25,7 @@ pub(crate) mod digest;
 pub(crate) mod directory;
 pub(crate) mod env_file;
 pub(crate) mod environment;
+pub(crate) mod gitignore;
 pub mod init;
 pub(crate) mod members;
 pub(crate) mod names;

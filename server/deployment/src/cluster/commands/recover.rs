@@ -29,8 +29,8 @@ pub(super) const COMMAND: Command = Command {
          it. Their data is moved to member.old.N. Writes that never reached that member are lost. The \
          revision is then raised and compacted, so that clients list again, unless the command has read the logs \
          of a majority of the voters.\n\
-         NAME=ADDRESS gives the new address of a member whose disk was moved. If the disk is a copy, as after \
-         a restore of virtual machines, add --from-copies.\n\
+         NAME=ADDRESS gives the new address of a member whose disk was moved or copied, and always raises the \
+         revision. If copies of the disks have kept their addresses, add --from-copies.\n\
          The command refuses to run while the cluster has a quorum or could regain one, and while a host \
          that --without does not name is unreachable over SSH.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
@@ -59,7 +59,8 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
                 "--keep-revision and --from-copies exclude each other",
             ));
         }
-        (keeps, is_restored) => (keeps || is_restored).then_some(keeps),
+        // Nothing tells a moved disk from an older copy, which is the usual reason for new addresses.
+        (keeps, is_restored) => (keeps || is_restored || !moved_members.is_empty()).then_some(keeps),
     };
     let mut excluded_members = shared::excluded_members(arguments)?;
     // The advice to name a moved member can follow a command line that has left it out.

@@ -37,6 +37,16 @@ impl Destinations {
         }
     }
 
+    /// As [`Self::of`], but only those that must work. The other members archive for a witness or a replica,
+    /// whose site need not reach the bucket.
+    pub(crate) fn required_by(settings: &Variables) -> Self {
+        let mut destinations = Self::of(settings);
+        destinations
+            .archive
+            .take_if(|_| is_on(settings, "ETCD_WITNESS") || is_on(settings, "ETCD_REPLICA"));
+        destinations
+    }
+
     /// Returns those of these destinations that `former` lacks, or reaches with other variables.
     pub(crate) fn changed_from(mut self, former: &Self) -> Self {
         self.archive
@@ -65,9 +75,11 @@ pub(crate) fn lacks_recipient(settings: &Variables) -> bool {
     let has_key = ["ETCD_ENCRYPTION_KEY_FILE", "ETCD_ENCRYPTION_KEY_COMMAND"]
         .iter()
         .any(|name| value(settings, name).is_some());
-    let allows_plaintext = value(settings, "ETCD_ALLOW_PLAINTEXT_BACKUPS")
-        .is_some_and(|text| quantity::boolean(text) == Ok(true));
-    has_key && !allows_plaintext && value(settings, RECIPIENT).is_none()
+    has_key && !is_on(settings, "ETCD_ALLOW_PLAINTEXT_BACKUPS") && value(settings, RECIPIENT).is_none()
+}
+
+fn is_on(settings: &Variables, name: &str) -> bool {
+    value(settings, name).is_some_and(|text| quantity::boolean(text) == Ok(true))
 }
 
 fn value<'s>(settings: &'s Variables, name: &str) -> Option<&'s str> {

@@ -28,6 +28,9 @@ pub(crate) const SNAPSHOT_COPY: &str = "unfinished.db";
 /// The name of that snapshot while it is being written.
 pub(crate) const SNAPSHOT_PART: &str = ".snapshot.db";
 
+/// What `kelson archive export` leaves behind if it is killed while it writes [`SNAPSHOT_PART`].
+const EXPORT_PART: &str = ".snapshot.db.part";
+
 /// An unfinished recovery, which passes through three states:
 ///
 /// 1. Neither flag is set. All machines still have their old data.
@@ -141,7 +144,9 @@ impl Record {
 
     /// Deletes the copy of a snapshot in the directory `root`, if there is one.
     pub(crate) fn delete_snapshot(root: &Path) -> anyhow::Result<()> {
-        delete(&root.join(SNAPSHOT_PART)).and_then(|()| delete(&root.join(SNAPSHOT_COPY)))
+        [EXPORT_PART, SNAPSHOT_PART, SNAPSHOT_COPY]
+            .iter()
+            .try_for_each(|name| delete(&root.join(name)))
     }
 
     /// Stores `snapshot` in the directory `root`, in place of a copy that [`Self::delete_snapshot`] has
@@ -273,5 +278,59 @@ fn delete(path: &Path) -> anyhow::Result<()> {
             Err(anyhow!("cannot delete {}: {error}", path.display()))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::setup::gitignore;
+
+    #[test]
+    fn git_adds_no_snapshot_and_keeps_the_users_rules() {
+        for own_rules in [None, Some("notes"), Some("notes\r\n"), Some("notes\n!*.db\n")] {
+            let root = tempfile::tempdir().unwrap();
+            let path = root.path().join(".gitignore");
+            own_rules.inspect(|rules| std::fs::write(&path, rules).unwrap());
+            gitignore::hide_snapshots(root.path()).unwrap();
+            let written = std::fs::read(&path).unwrap();
+            gitignore::hide_snapshots(root.path()).unwrap();
+            assert_eq!(std::fs::read(&path).unwrap(), written);
+
+            for name in [
+                FILE,
+                SNAPSHOT_COPY,
+                SNAPSHOT_PART,
+                EXPORT_PART,
+                "before-kelson.db",
+                "notes",
+                "cluster.env",
+            ] {
+                File::create(root.path().join(name)).unwrap();
+            }
+            let git = |words: &[&str]| {
+                Command::new("git")
+                    .args(words)
+                    .current_dir(&root)
+                    .output()
+                    .unwrap()
+            };
+            git(&["init"]);
+            let added = git(&["ls-files", "--others", "--exclude-per-directory=.gitignore"]).stdout;
+            let notes = if own_rules.is_some() { "" } else { "notes\n" };
+            assert_eq!(
+                String::from_utf8_lossy(&added),
+                format!(".gitignore\ncluster.env\n{notes}")
+            );
+
+            Record::delete(root.path()).unwrap();
+            let left = git(&["ls-files", "--others"]).stdout;
+            assert_eq!(
+                String::from_utf8_lossy(&left),
+                ".gitignore\nbefore-kelson.db\ncluster.env\nnotes\n"
+            );
+        }
     }
 }

@@ -388,6 +388,7 @@ impl Migration {
         let beginning = self.beginning()?;
         let path = beginning.snapshot.clone();
         beginning.directory.take().map_or(Ok(()), Directory::commit)?;
+        crate::setup::gitignore::hide_snapshots(&self.root)?;
         self.write_record()?;
         let total_bytes = self.fleet.database_bytes();
         let is_leader = |site: &&mut Site| {

@@ -120,6 +120,20 @@ mod tests {
     }
 
     #[test]
+    fn a_witness_need_not_reach_the_archive() {
+        for (is_witness, expected) in [("true", Backups::Unquestioned), ("false", Backups::Unproven)] {
+            let settings = [
+                ("ETCD_ARCHIVE_URL", "s3://bucket/a"),
+                ("ETCD_WITNESS", is_witness),
+            ];
+            let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let mut probation = Probation::default();
+            probation.begin(Destinations::required_by(&settings.into()));
+            assert_eq!(probation.state(), &expected);
+        }
+    }
+
+    #[test]
     fn only_a_lasting_failure_that_the_change_can_have_caused_counts() {
         let broken = Backups::Broken("cannot use the archive (denied)".to_owned());
         // The reports after the restart are 5 s apart.

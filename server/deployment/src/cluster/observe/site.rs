@@ -276,7 +276,8 @@ impl<R: ReadsFacts> Site<R> {
         // A rescue must not depend on a bucket, so a member that joins or is re-created is not examined.
         let is_changed = self.facts.has_former || (!self.was_installed && self.wanted.bootstraps);
         if self.intent == Intent::Keep && is_changed {
-            self.probation.begin(Destinations::of(&self.member.flattened));
+            self.probation
+                .begin(Destinations::required_by(&self.member.flattened));
         }
     }
 
@@ -311,14 +312,12 @@ impl<R: ReadsFacts> Site<R> {
 
     /// Notes a failure if the member's backups or its kube-apiserver don't work with the changed files.
     pub(super) fn observe_dependents(&mut self, now: Duration, is_first_observation: bool) {
-        let (installed, report) = (
-            Destinations::of(&self.facts.flattened),
-            self.health.report.as_deref(),
-        );
+        let (installed, report) = (&self.facts.flattened, self.health.report.as_deref());
         if is_first_observation {
-            self.probation = Probation::new(installed, report);
+            self.probation = Probation::new(Destinations::of(installed), report);
         } else if let (Condition::Serving, Some(report)) = (&self.health.condition, report) {
-            self.probation.observe(now, installed, report);
+            self.probation
+                .observe(now, Destinations::required_by(installed), report);
         }
         // A new cluster has no former settings to return to, so its run goes on, and ends with this finding.
         if let (Backups::Broken(cause), true) = (self.probation.state(), self.was_installed) {

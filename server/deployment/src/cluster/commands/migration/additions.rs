@@ -105,7 +105,9 @@ impl Additions {
     ) -> Vec<String> {
         let mut check = |index: usize, member: &DesiredMember| {
             let remote = &mut fleet.sites[index].agent()?.remote;
-            if let Some(cause) = remote.check_destinations(member, &Destinations::of(&member.flattened))? {
+            if let Some(cause) =
+                remote.check_destinations(member, &Destinations::required_by(&member.flattened))?
+            {
                 bail!("it could not back up with the new settings: {cause}");
             }
             let is_added = |path: &&String| self.assignments.iter().any(|(_, value)| value == *path);
@@ -134,7 +136,7 @@ impl Additions {
         let mut cluster = shared::observe(&directory, login, Some(access.binary.path.clone()))?;
         let mut probations: Vec<_> = cluster.sites.iter().map(|_| Probation::default()).collect();
         for (probation, site) in probations.iter_mut().zip(&cluster.sites) {
-            probation.begin(Destinations::of(&site.wanted.flattened));
+            probation.begin(Destinations::required_by(&site.wanted.flattened));
         }
         let deadline = cluster.now() + PROOF_TIMEOUT;
         loop {
@@ -150,7 +152,11 @@ impl Additions {
                             report.version
                         );
                     }
-                    probation.observe(cluster.now(), Destinations::of(&member.flattened), report);
+                    probation.observe(
+                        cluster.now(),
+                        Destinations::required_by(&member.flattened),
+                        report,
+                    );
                 }
                 match probation.state() {
                     Backups::Broken(cause) => bail!("{name} {cause}"),

@@ -18,6 +18,7 @@ use crate::cluster::desired::record::{SNAPSHOT_COPY, SNAPSHOT_PART};
 use crate::cluster::run::tell;
 use crate::setup::backup_key::ARCHIVE_KEY;
 use crate::setup::directory::Directory;
+use crate::setup::gitignore;
 use kelson_commands::backup::snapshot::input::{self, Input};
 use kelson_commands::common::arguments::{Arguments, environment};
 use kelson_commands::common::flag::KEYS;
@@ -134,6 +135,7 @@ fn verify(path: &Path, arguments: &Arguments) -> Result<(Database, Status), Comm
 /// Creates the file for a copy in `root`. Its name is fixed, so that it replaces any file that an interrupted
 /// run has left.
 fn scratch_file(root: &Path) -> io::Result<NamedTempFile> {
+    gitignore::hide_snapshots(root)?;
     // Usually the file does not exist. Any other failure shows in the next call.
     let _ = std::fs::remove_file(root.join(SNAPSHOT_PART));
     tempfile::Builder::new()
