@@ -14,6 +14,10 @@ use crate::config::NodeConfig;
 /// Size of one read and one write of the copy, in bytes.
 const CHUNK_BYTES: u64 = 1024 * 1024;
 
+/// Most copies that a member keeps. A failover agent forces a member again and again, and deletes none. An
+/// operator may need a few attempts at one recovery, and only the first copy has the history.
+const COPIES_MAX: usize = 3;
+
 /// Copies the database, which is durable at `revision` and has no writer, and logs the result. The recovery
 /// continues without the copy if that fails. It blocks.
 pub(super) fn keep(disk: &dyn Disk, config: &NodeConfig, revision: u64) {
@@ -22,6 +26,10 @@ pub(super) fn keep(disk: &dyn Disk, config: &NodeConfig, revision: u64) {
         member.join("before-raise.tmp"),
         member.join(format!("before-raise-{revision}.db")),
     );
+    // A file that stays only takes room, which `copy` checks.
+    for name in outdated(disk.list(&member).unwrap_or_default(), revision) {
+        let _ = disk.remove(&member.join(name));
+    }
     match copy(disk, &config.database(), &partial, &kept) {
         Ok(()) => tracing::warn!(
             path = %kept.display(),
@@ -34,6 +42,19 @@ pub(super) fn keep(disk: &dyn Disk, config: &NodeConfig, revision: u64) {
             tracing::warn!(%error, "cannot keep a copy of the database; its history is discarded, and its keys are kept");
         }
     }
+}
+
+/// Returns those of the file `names` that give way to a copy at `revision`.
+fn outdated(names: Vec<String>, revision: u64) -> Vec<String> {
+    let with_revision = |name: String| {
+        let number = name.strip_prefix("before-raise-")?.strip_suffix(".db")?;
+        Some((number.parse::<u64>().ok()?, name))
+    };
+    let mut copies: Vec<_> = names.into_iter().filter_map(with_revision).collect();
+    copies.retain(|(own, _)| *own != revision);
+    copies.sort();
+    copies.truncate(copies.len().saturating_sub(COPIES_MAX - 1));
+    copies.into_iter().map(|(_, name)| name).collect()
 }
 
 fn copy(disk: &dyn Disk, database: &Path, partial: &Path, kept: &Path) -> io::Result<()> {
@@ -78,6 +99,20 @@ fn copy_data(source: &dyn DiskFile, target: &dyn DiskFile) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_oldest_copies_give_way() {
+        let names = [
+            "before-raise-10.db",
+            "before-raise-9.db",
+            "before-raise-11.db",
+            "before-raise-own.db",
+            "snap",
+        ];
+        let outdated = |revision| outdated(names.map(str::to_owned).into(), revision);
+        assert_eq!(outdated(12), ["before-raise-9.db"]);
+        assert!(outdated(11).is_empty());
+    }
 
     #[test]
     fn a_copy_leaves_room_for_a_snapshot_of_the_same_size() {
