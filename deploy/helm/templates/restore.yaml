@@ -97,6 +97,9 @@ spec:
         - name: source
           {{- if $restore.snapshot.claimName }}
           persistentVolumeClaim: {claimName: {{ quote $restore.snapshot.claimName }}}
+          {{- else if and $secrets.encryption (not $restore.archive.onDisk) }}
+          {{- /* The export is not encrypted, so it must not reach the node's disk. */}}
+          emptyDir: {medium: Memory}
           {{- else }}
           emptyDir: {}
           {{- end }}
