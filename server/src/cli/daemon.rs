@@ -63,7 +63,7 @@ fn serve(
         note.log();
     }
     inline_comments::warn(environment);
-    if let Err(cause) = inline_comments::check_data_dir(environment, &config.data_dir) {
+    if let Err(cause) = inline_comments::check_data_dir(environment) {
         return refuse(&cause);
     }
     tracing::info!(args = ?config.arguments, "Running: ");

@@ -300,13 +300,6 @@ async fn a_comment_that_hides_the_data_is_refused() {
         refused.stderr
     );
 
-    // A configuration file overrides the variable.
-    let unused = [("ETCD_DATA_DIR".to_owned(), path.clone())];
-    assert_eq!(
-        kelson_member::config::inline_comments::check_data_dir(&unused, &data),
-        Ok(())
-    );
-
     // A member that has run with that path keeps running.
     std::fs::create_dir_all(format!("{path}/member")).unwrap();
     let mut flags = Ports::free().flags(&data);

@@ -25,13 +25,12 @@ pub fn warn(environment: &[(String, String)]) {
     }
 }
 
-/// Fails if a comment in `ETCD_DATA_DIR` hides the member's data. `data_dir` is the directory in use, which
-/// may come from a configuration file instead.
-pub fn check_data_dir(environment: &[(String, String)], data_dir: &Path) -> Result<(), String> {
-    let is_used = |(name, text): &&(String, String)| name == "ETCD_DATA_DIR" && Path::new(text) == data_dir;
-    let Some((name, text)) = environment.iter().find(is_used) else {
+/// Fails if a comment in `ETCD_DATA_DIR` hides the member's data.
+pub fn check_data_dir(environment: &[(String, String)]) -> Result<(), String> {
+    let Some((name, text)) = environment.iter().find(|(name, _)| name == "ETCD_DATA_DIR") else {
         return Ok(());
     };
+    let data_dir = Path::new(text);
     let intended = Path::new(text.split('#').next().unwrap_or_default().trim_end());
     let has_data = |directory: &Path| directory.join("member").is_dir();
     match has_comment(name, text) && !has_data(data_dir) && has_data(intended) {
