@@ -3,11 +3,8 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use kelson_storage::revision::clock_revision;
-
 use super::source::{self, Source};
 use crate::backup::destination;
-use crate::backup::snapshot::revision::unix_microseconds;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::output::CommandError;
@@ -62,10 +59,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     // Clients may have seen the revisions of any timeline, such as that of an earlier restore.
     let links = source.catalog.timelines.iter().flat_map(|listing| &listing.links);
     let highest = links.map(|link| link.span.to.revision).max().unwrap_or(revision);
-    // A recovery that never reached the archive has taken its revision from the clock.
-    let by_clock = clock_revision(unix_microseconds(), highest);
     let bump = highest
-        .max(by_clock)
         .saturating_sub(revision)
         .saturating_add(UNARCHIVED_REVISIONS);
     Ok(writeln!(
