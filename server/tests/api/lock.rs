@@ -1,9 +1,12 @@
 //! The Lock service.
 
+use std::time::Duration;
+
 use kelson_launcher::client::{bytes, text};
 use kelson_launcher::watching::on_range;
-use kelson_launcher::{Client, in_time, soon};
+use kelson_launcher::{Client, eventually, in_time, soon};
 use kelson_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::api::harness::Cluster;
@@ -153,4 +156,36 @@ async fn a_lease_that_is_not_there_is_refused_with_the_code_unknown() {
         .expect_err("no such lease");
     assert_eq!(status.message(), "etcdserver: requested lease not found");
     assert_eq!(status.code(), tonic::Code::Unknown);
+}
+
+#[tokio::test]
+async fn a_repeated_call_that_is_canceled_at_any_moment_leaves_no_key() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    lock(&client, "l", client.grant(600).await).await.unwrap();
+    for step in 0..40 {
+        let lease = client.grant(600).await;
+        let is_queued = async || client.get(&format!("l/{lease:x}")).await.is_some();
+        let repeat = async {
+            eventually("the waiter's key", is_queued).await;
+            // Spins, because the timer's resolution exceeds the time of a write.
+            let canceled_at = Instant::now() + Duration::from_micros(150 * step);
+            let patience = async {
+                while Instant::now() < canceled_at {
+                    tokio::task::yield_now().await;
+                }
+            };
+            tokio::select! {
+                result = lock(&client, "l", lease) => panic!("{result:?}"),
+                () = patience => {}
+            }
+            // Otherwise the first write of the repeated call could follow the withdrawal, and create the key.
+            client.put("after", "the repeated call").await;
+        };
+        tokio::select! {
+            result = lock(&client, "l", lease) => panic!("{result:?}"),
+            () = repeat => {}
+        }
+        eventually("the withdrawal", async || !is_queued().await).await;
+    }
 }

@@ -44,26 +44,35 @@ pub(super) async fn take(
             success: vec![place.put(value.clone().unwrap_or_default()), read_owner(place)],
             failure: vec![range_op(single(&place.key)), read_owner(place)],
         };
-        // The last transaction that has read the owner. If the call waits, it has also written the key.
         let mut entered = kv::txn(context, request).await?;
         let found = first(pairs_read(&entered, 0))?;
         let since = (found.as_ref()).map_or(revision_of(entered.header.as_ref()), |own| own.create_revision);
+        let mut waiter = None;
         if let Some(own) = found {
             let new_value = value.clone().filter(|value| *value != own.value);
             if new_value.is_some()
                 || must_wait(&entered, since)?
                 || may_have_waited(context, place, own.mod_revision).await
             {
-                entered = claim(context, place, since, new_value).await?;
+                let (own_context, place) = (context.clone(), place.clone());
+                // The claim voids the earlier withdrawals, so it needs its own even if the caller leaves now.
+                let claiming = context.tasks.spawn(async move {
+                    let claimed = claim(&own_context, &place, since, new_value).await?;
+                    let waiter = Waiter::after(&own_context, &place, since, &claimed)?;
+                    Ok::<_, ClientError>((claimed, waiter))
+                });
+                (entered, waiter) = claiming.await.map_err(|_stopping| ClientError::Stopped)??;
                 if !entered.succeeded {
                     // An earlier call's withdrawal came first.
                     continue;
                 }
             }
+        } else {
+            waiter = Waiter::after(context, place, since, &entered)?;
         }
-        let confirmed = match must_wait(&entered, since)? {
-            true => wait(context, place, since, revision_of(entered.header.as_ref())).await?,
-            false => None,
+        let confirmed = match waiter {
+            Some(waiter) => wait(waiter, since).await?,
+            None => None,
         };
         return Ok(Turn {
             since,
@@ -73,26 +82,20 @@ pub(super) async fn take(
     }
 }
 
-/// Waits with the key that was created at revision `since`, and that this call has written at `written`.
-/// Returns the header of the read that confirms its turn.
-async fn wait(
-    context: &Arc<ServiceContext>,
-    place: &Place,
-    since: i64,
-    written: i64,
-) -> Result<Option<pb::ResponseHeader>, ClientError> {
-    let mut waiter = Waiter {
-        context,
-        withdrawal: Some(withdrawal(place, written)),
-    };
+/// Waits with the key that was created at revision `since`. Returns the header of the read that confirms its
+/// turn.
+async fn wait(mut waiter: Waiter, since: i64) -> Result<Option<pb::ResponseHeader>, ClientError> {
+    let (context, place) = (&waiter.context, &waiter.place);
     wait_queue::wait_for_turn(context, &place.prefix, since).await?;
     let read = kv::range(context, single(&place.key)).await?;
     let exists = match first(&read.kvs)?.filter(|own| own.create_revision == since) {
         // Another call has claimed the key meanwhile, and may still withdraw it.
-        Some(own) if own.mod_revision != written => claim(context, place, since, None).await?.succeeded,
+        Some(own) if own.mod_revision != waiter.written => {
+            claim(context, place, since, None).await?.succeeded
+        }
         own => own.is_some(),
     };
-    waiter.withdrawal = None;
+    waiter.is_done = true;
     exists.then_some(read.header).ok_or(ClientError::SessionExpired)
 }
 
@@ -163,17 +166,38 @@ fn withdrawal(place: &Place, written: i64) -> pb::TxnRequest {
     }
 }
 
-/// Sends its `withdrawal` when it is dropped, whatever the reason.
-struct Waiter<'a> {
-    context: &'a Arc<ServiceContext>,
-    withdrawal: Option<pb::TxnRequest>,
+/// Sends its [`withdrawal`] when it is dropped before it is done, whatever the reason.
+struct Waiter {
+    context: Arc<ServiceContext>,
+    place: Place,
+    /// The revision at which its call has written the key.
+    written: i64,
+    is_done: bool,
 }
 
-impl Drop for Waiter<'_> {
+impl Waiter {
+    /// Returns the waiter of a call whose `txn` has written the key, if that call must wait.
+    fn after(
+        context: &Arc<ServiceContext>,
+        place: &Place,
+        since: i64,
+        txn: &pb::TxnResponse,
+    ) -> Result<Option<Self>, ClientError> {
+        Ok(must_wait(txn, since)?.then(|| Self {
+            context: context.clone(),
+            place: place.clone(),
+            written: revision_of(txn.header.as_ref()),
+            is_done: false,
+        }))
+    }
+}
+
+impl Drop for Waiter {
     fn drop(&mut self) {
-        let Some(withdrawal) = self.withdrawal.take() else {
+        if self.is_done {
             return;
-        };
+        }
+        let withdrawal = withdrawal(&self.place, self.written);
         let context = self.context.for_cleanup();
         self.context.tasks.spawn(async move {
             for attempt in 1.. {
