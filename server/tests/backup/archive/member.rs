@@ -296,25 +296,30 @@ async fn members_without_a_recipient_warn_and_write_no_plaintext() {
     let mut members = cluster::<5>(scratch.path(), "m");
     archive.start(&mut members[..3], &[&recipient]).await;
     archive.reaches(1).await;
-    archive
-        .start(&mut members[3..4], &["--allow-plaintext-backups"])
-        .await;
-    Client::of(&members[0]).await.put("k", b"secret", 0).await;
-    members[3].logs("other members encrypt the archive").await;
+    archive.start(&mut members[3..4], &[]).await;
+    members[3].logs("to stop encrypting").await;
+    // The last member's first listing gives it no reason to refuse, as in a timeline that has just begun.
+    let encrypted = archive.files("/base/").remove(0);
+    let twin = encrypted.with_extension("");
+    fs::copy(&encrypted, &twin).unwrap();
     members[3].kill();
-    // Without that flag, a member writes no plaintext even as the leader.
-    archive.start(&mut members[4..], &["--leader-priority=9"]).await;
-    members[4].logs("to stop encrypting").await;
+    archive.start(&mut members[4..], &[]).await;
+    members[4].logs("archiving changes").await;
+    fs::remove_file(twin).unwrap();
     let client = members[4].client();
-    eventually("its leadership", async || {
-        let status = client.status().await;
-        status.is_ok_and(|status| {
-            status
-                .header
-                .is_some_and(|header| header.member_id == status.leader)
-        })
-    })
-    .await;
+    client.put("k", "secret").await;
+    members[4].logs("other members encrypt the archive").await;
+    let endpoints: Vec<_> = [0, 1, 2, 4].map(|index| members[index].client_url.clone()).into();
+    let line = format!("move-leader m4 --endpoints {}", endpoints.join(","));
+    assert!(
+        archive
+            .kelson()
+            .args(line.split(' '))
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
     archive.reaches(client.put("k", "another secret").await).await;
     assert!(
         archive

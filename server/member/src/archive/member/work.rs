@@ -40,6 +40,18 @@ impl Archiver {
         let _ = self.node.propose(Command::Timeline(change)).await;
     }
 
+    /// Fails if this member would add the first unencrypted file to an encrypted timeline.
+    pub(super) fn refuse_plaintext(&self) -> io::Result<()> {
+        let is_encrypted = self.is_timeline_encrypted.load(Ordering::Relaxed);
+        match is_encrypted && !self.recipients.encrypts() && !self.allows_plaintext {
+            true => Err(io::Error::other(
+                "other members encrypt the archive, and this one would write plaintext. Give it their \
+                 --archive-recipient, or give --allow-plaintext-backups to stop encrypting",
+            )),
+            false => Ok(()),
+        }
+    }
+
     /// Compresses and encrypts a segment. The upload needs that, and so does the queue when it must save
     /// memory. If both ask for the same segment, the second gets the result of the first.
     pub(super) async fn pack(&self, span: Span, records: Vec<Bytes>) -> io::Result<Bytes> {
@@ -75,6 +87,8 @@ impl Archiver {
         // beside it.
         let encrypted = Content::Segment(span).name(true);
         if !is_first && name != encrypted && self.bucket.exists(&encrypted).await? {
+            // The last listing may be from before the timeline's first file. The next one corrects this.
+            self.is_timeline_encrypted.store(true, Ordering::Relaxed);
             if !self.has_met_encryption.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     "other members encrypt the archive, and this one would write plaintext as the leader; give it --archive-recipient"
@@ -82,6 +96,7 @@ impl Archiver {
             }
             return Ok(());
         }
+        self.refuse_plaintext()?;
         let file = match body {
             Body::Records(records) => self.pack(span, records).await?,
             Body::File(file) => file,
@@ -99,6 +114,7 @@ impl Archiver {
         if !recipients.encrypts() && self.has_met_encryption.load(Ordering::Relaxed) {
             return Ok(());
         }
+        self.refuse_plaintext()?;
         let name = content.name(recipients.encrypts());
         let file = spawn_blocking(move || envelope::pack(&tail.chunks, &content.label(), &recipients, false))
             .await??;
@@ -155,12 +171,8 @@ impl Archiver {
         let mut catalog = Catalog::list(&*self.bucket, Some(timeline)).await?;
         let listing = catalog.timelines.pop().unwrap_or_default();
         let is_encrypted = listing.files().next().is_some() && listing.files().all(|file| file.is_encrypted);
-        if is_encrypted && !self.recipients.encrypts() && !self.allows_plaintext {
-            return Err(io::Error::other(
-                "other members encrypt the archive, and this one would write plaintext. Give it their \
-                 --archive-recipient, or give --allow-plaintext-backups to stop encrypting",
-            ));
-        }
+        self.is_timeline_encrypted.store(is_encrypted, Ordering::Relaxed);
+        self.refuse_plaintext()?;
         // A listed segment was committed before the listing. After this read barrier, the member has
         // therefore applied it, unless it stems from another history.
         let is_fresh = self.node.read_index().await.is_ok();

@@ -415,9 +415,10 @@ impl TimelineSurvey {
         let oldest = listing.links.first().map_or(0, |link| link.span.from.index);
         self.last_listing = listing.bases.last().map(|(_, file, _)| (*file, oldest));
         let longest = rules.seconds(2 * IDLE_SECONDS);
+        let retention = rules.retention.max(findings.peers_retention);
         let has_recent_base = listing.bases.last().is_some_and(|(.., link)| {
             let (age, bytes) = listing.archived_after(*link, longest);
-            age < BASE_AGE.min(rules.retention) && bytes < BASE_AGE_BYTES.max(findings.data_bytes)
+            age < BASE_AGE.min(retention) && bytes < BASE_AGE_BYTES.max(findings.data_bytes)
         });
         if !self.has_duty() {
             return;
@@ -435,7 +436,6 @@ impl TimelineSurvey {
         if self.duty != Duty::All || self.time_to_prune(rules, view.now).is_some() {
             return self.settle(rules, view);
         }
-        let retention = rules.retention.max(findings.peers_retention);
         let (timeline, files) = (self.timeline, listing.expired(retention, longest));
         self.begin(Stage::Pruning, Upkeep::Prune { timeline, files }, actions);
     }

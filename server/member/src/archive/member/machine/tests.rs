@@ -399,9 +399,9 @@ fn pruning_keeps_the_longest_retention_of_any_member() {
     let mut world = World::new();
     world.peers_retention = Duration::from_secs(90 * 86_400);
     world.run(3000);
-    assert_eq!(world.count("deletion"), 0);
+    assert_eq!((world.count("base"), world.count("deletion")), (1, 0));
     world.peers_retention = Duration::ZERO;
-    world.run(1000);
+    world.run(3000);
     assert!(world.count("deletion") > 0);
 }
 
