@@ -259,6 +259,7 @@ async fn move_from_etcd_and_back() {
     // These need hosts, so they are left to the tests in `e2e/migration/`.
     for name in [
         "Migrate from etcd 1",
+        "Settings and backups from the start 1",
         "With kubeadm 1",
         "kelson-move 1",
         "kelson-move 2",
