@@ -9,8 +9,7 @@
 //! | `PUT /name`, body `terms` | 204; 400 if the terms do not parse |
 //! | `DELETE /name` | 204 |
 //!
-//! An unknown name returns 404. [`kelson_storage::fail_point`](mod@kelson_storage::fail_point) lists the
-//! names and the terms.
+//! An unknown name returns 404. [`kelson_storage::instrument::failpoint`] lists the names and the terms.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -1,8 +1,7 @@
 //! The KV service: Range, RangeStream, Put, DeleteRange, Txn and Compact, each in the file of its name.
 //!
 //! The `*_reply` handlers serve clients and keep their responses within the member's budget. [`range()`],
-//! [`put()`], [`delete_range()`] and [`txn()`] return complete messages of any size to callers in the
-//! process.
+//! [`delete_range()`] and [`txn()`] return complete messages of any size to callers in the process.
 //!
 //! `write.rs` proposes the puts, deletes and transactions. `reply.rs` holds a response with its share of the
 //! budget. A large response is laid out by `layout.rs`, read by `windows.rs` and sent by `streamed.rs`;
