@@ -468,7 +468,7 @@ def test_lose_the_quorum(site):
     # Two empty members are a majority. They must not serve.
     for host in lost:
         host.run("systemctl start --no-block kelson")
-    expect_shown("recovery.md", refusal + site.follow("The quorum is lost 1"))
+    expect_shown("recovery/lost-quorum.md", refusal + site.follow("The quorum is lost 1"))
     site.check()
 
     for host in lost:
