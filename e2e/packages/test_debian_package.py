@@ -90,7 +90,8 @@ def test_an_upgrade_and_a_rollback_restart_nothing_and_keep_the_configuration(ho
     dpkg.install(host, last_release)
     host.run(EDITS[edit])
     start_and_write(host)
-    before = host.run(CONFIGURATION), identity_and_quota(host)
+    # The upgrade's only change hides the credentials from other users, and a rollback keeps them hidden.
+    before = host.run(CONFIGURATION).replace("kelson.env root:root 644", "kelson.env root:root 640"), identity_and_quota(host)
     for package in (package_under_test(), package_under_test(), last_release):
         pid = host.member_pid()
         dpkg.install(host, package)
