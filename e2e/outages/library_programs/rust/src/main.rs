@@ -54,7 +54,7 @@ impl NamedClient {
 
     async fn send_requests(self) {
         let mut requests = JoinSet::new();
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             let mut this = self.clone();
             requests.spawn(async move {
                 match this.request(number).await {
