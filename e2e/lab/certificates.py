@@ -41,7 +41,9 @@ class Authority:
         self._records = self.directory / f"{name}.records"
         self._records.mkdir(parents=True)
         (self._records / "index").touch()
-        command("openssl", "req", *NEW_KEY, "-x509", "-subj", f"/CN={name}", "-keyout", self.key, "-out", self.certificate)
+        # Python verifies strictly by default, and then rejects a CA that does not state its key usage.
+        usage = ("-addext", "keyUsage = critical, keyCertSign, cRLSign")
+        command("openssl", "req", *NEW_KEY, "-x509", *usage, "-subj", f"/CN={name}", "-keyout", self.key, "-out", self.certificate)
 
     def issue(self, name: str, hosts: Iterable[str] = (), lifetime_seconds: int = DAY_SECONDS) -> float:
         """Writes `NAME.crt` and `NAME.key` for a server or a client, and returns the certificate's expiry in Unix time.
