@@ -44,7 +44,7 @@ pub(super) fn keep(disk: &dyn Disk, config: &NodeConfig, revision: u64) {
     }
 }
 
-/// Returns those of the file `names` that give way to a copy at `revision`.
+/// Returns those of the file `names` to delete before a copy at `revision` is made.
 fn outdated(names: Vec<String>, revision: u64) -> Vec<String> {
     let with_revision = |name: String| {
         let number = name.strip_prefix("before-raise-")?.strip_suffix(".db")?;
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_oldest_copies_give_way() {
+    fn only_the_oldest_copies_are_deleted() {
         let names = [
             "before-raise-10.db",
             "before-raise-9.db",
