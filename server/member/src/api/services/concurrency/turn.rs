@@ -57,13 +57,13 @@ pub(super) async fn take(
                 let (own_context, place) = (context.clone(), place.clone());
                 // The claim voids the earlier withdrawals, so it needs its own even if the caller leaves now.
                 let claiming = context.tasks.spawn(async move {
-                    let claimed = claim(&own_context, &place, since, new_value).await?;
+                    let claimed = claim(&own_context, &place, own.mod_revision, new_value).await?;
                     let waiter = Waiter::after(&own_context, &place, since, &claimed)?;
                     Ok::<_, ClientError>((claimed, waiter))
                 });
                 (entered, waiter) = claiming.await.map_err(|_stopping| ClientError::Stopped)??;
                 if !entered.succeeded {
-                    // An earlier call's withdrawal came first.
+                    // Another call's withdrawal or claim came first.
                     continue;
                 }
             }
@@ -87,16 +87,20 @@ pub(super) async fn take(
 async fn wait(mut waiter: Waiter, since: i64) -> Result<Option<pb::ResponseHeader>, ClientError> {
     let (context, place) = (&waiter.context, &waiter.place);
     wait_queue::wait_for_turn(context, &place.prefix, since).await?;
-    let read = kv::range(context, single(&place.key)).await?;
-    let exists = match first(&read.kvs)?.filter(|own| own.create_revision == since) {
-        // Another call has claimed the key meanwhile, and may still withdraw it.
-        Some(own) if own.mod_revision != waiter.written => {
-            claim(context, place, since, None).await?.succeeded
+    let (exists, header) = loop {
+        let read = kv::range(context, single(&place.key)).await?;
+        let Some(own) = first(&read.kvs)?.filter(|own| own.create_revision == since) else {
+            break (false, read.header);
+        };
+        // Another call may have claimed the key meanwhile, and could still withdraw it.
+        if own.mod_revision == waiter.written
+            || claim(context, place, own.mod_revision, None).await?.succeeded
+        {
+            break (true, read.header);
         }
-        own => own.is_some(),
     };
     waiter.is_done = true;
-    exists.then_some(read.header).ok_or(ClientError::SessionExpired)
+    exists.then_some(header).ok_or(ClientError::SessionExpired)
 }
 
 fn first(pairs: &[Bytes]) -> Result<Option<KeyValue>, ClientError> {
@@ -113,12 +117,13 @@ fn must_wait(txn: &pb::TxnResponse, since: i64) -> Result<bool, ClientError> {
     Ok(first(pairs_read(txn, 1))?.is_some_and(|owner| owner.create_revision != since))
 }
 
-/// Writes the key that was created at revision `since`, with a new `value` or its own. That voids the
-/// withdrawals of all earlier calls. The transaction succeeds if the key still exists.
+/// Writes the key again, with a new `value` or its own. That voids the withdrawals of all earlier calls. The
+/// transaction fails if the key was written after revision `written`, so that a late claim cannot displace a
+/// later call.
 async fn claim(
     context: &ServiceContext,
     place: &Place,
-    since: i64,
+    written: i64,
     value: Option<Bytes>,
 ) -> Result<pb::TxnResponse, ClientError> {
     let put = pb::PutRequest {
@@ -132,7 +137,7 @@ async fn claim(
         request: Some(pb::request_op::Request::RequestPut(put)),
     };
     let request = pb::TxnRequest {
-        compare: vec![created_at(&place.key, since)],
+        compare: vec![written_at(place, written)],
         success: vec![put, read_owner(place)],
         failure: Vec::new(),
     };
@@ -152,15 +157,19 @@ async fn may_have_waited(context: &ServiceContext, place: &Place, revision: i64)
     !owner.is_ok_and(|owner| owner.is_some_and(|owner| owner.key == place.key))
 }
 
+/// Returns the condition that the key was last written at `revision`.
+fn written_at(place: &Place, revision: i64) -> pb::Compare {
+    pb::Compare {
+        target: pb::compare::CompareTarget::Mod.into(),
+        target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
+        ..created_at(&place.key, 0)
+    }
+}
+
 /// Returns the transaction that deletes the key unless it was written after revision `written`.
 fn withdrawal(place: &Place, written: i64) -> pb::TxnRequest {
-    let is_unchanged = pb::Compare {
-        target: pb::compare::CompareTarget::Mod.into(),
-        target_union: Some(pb::compare::TargetUnion::ModRevision(written)),
-        ..created_at(&place.key, 0)
-    };
     pb::TxnRequest {
-        compare: vec![is_unchanged],
+        compare: vec![written_at(place, written)],
         success: vec![delete_op(place.key.clone())],
         failure: Vec::new(),
     }
