@@ -1,9 +1,10 @@
 //! A member that archives: restarts, a directory that fails, encryption, and a downgrade.
 
 use std::fs;
+use std::path::PathBuf;
 
 use age::secrecy::ExposeSecret;
-use kelson_launcher::{copy, eventually};
+use kelson_launcher::{Member, copy, eventually, outcome};
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use kelson_proto::etcdserverpb::lease_client::LeaseClient;
 use kelson_proto::etcdserverpb::{DowngradeRequest, LeaseGrantRequest};
@@ -285,46 +286,75 @@ async fn an_older_disk_leaves_alone_an_archive_that_is_mounted_late() {
         .expect("another timeline");
 }
 
+fn recipient_flag() -> String {
+    let key = age::pq::Identity::generate().to_public();
+    format!("--archive-recipient={key}")
+}
+
+fn move_leader(archive: &Archive, members: &[Member], name: &str) {
+    let endpoints: Vec<_> = members.iter().map(|member| member.client_url.as_str()).collect();
+    let words = ["move-leader", name, "--endpoints", &endpoints.join(",")];
+    outcome(archive.kelson().args(words)).expect("a transfer");
+}
+
+fn has_plaintext(archive: &Archive) -> bool {
+    let is_plain = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "zst");
+    archive.files("").iter().any(is_plain)
+}
+
 #[tokio::test]
-async fn members_without_a_recipient_warn_and_write_no_plaintext() {
+async fn a_member_without_a_recipient_warns_and_writes_no_plaintext() {
     let scratch = tempfile::tempdir().unwrap();
     let archive = Archive::in_directory(scratch.path());
-    let recipient = format!(
-        "--archive-recipient={}",
-        age::pq::Identity::generate().to_public()
-    );
-    let mut members = cluster::<5>(scratch.path(), "m");
-    archive.start(&mut members[..3], &[&recipient]).await;
+    let mut members = cluster::<3>(scratch.path(), "m");
+    archive.start(&mut members[..2], &[&recipient_flag()]).await;
     archive.reaches(1).await;
-    archive.start(&mut members[3..4], &[]).await;
-    members[3].logs("to stop encrypting").await;
-    // The last member's first listing gives it no reason to refuse, as in a timeline that has just begun.
-    let encrypted = archive.files("/base/").remove(0);
-    let twin = encrypted.with_extension("");
-    fs::copy(&encrypted, &twin).unwrap();
-    members[3].kill();
-    archive.start(&mut members[4..], &[]).await;
-    members[4].logs("archiving changes").await;
-    fs::remove_file(twin).unwrap();
-    let client = members[4].client();
-    client.put("k", "secret").await;
-    members[4].logs("other members encrypt the archive").await;
-    let endpoints: Vec<_> = [0, 1, 2, 4].map(|index| members[index].client_url.clone()).into();
-    let line = format!("move-leader m4 --endpoints {}", endpoints.join(","));
-    assert!(
+    archive.start(&mut members[2..], &[]).await;
+    members[2].logs("to stop encrypting").await;
+    move_leader(&archive, &members, "m2");
+    archive
+        .reaches(members[2].client().put("k", "secret").await)
+        .await;
+    assert!(!has_plaintext(&archive));
+}
+
+#[tokio::test]
+async fn a_member_that_has_listed_the_empty_timeline_writes_no_plaintext() {
+    loop {
+        let scratch = tempfile::tempdir().unwrap();
+        let archive = Archive::in_directory(scratch.path());
+        let mut members = cluster::<3>(scratch.path(), "m");
+        let flags = ["--archive-url", &archive.url, "--election-timeout=5000"];
+        members[2].start_with(archive.kelson().args(flags));
+        archive.start(&mut members[..2], &[&recipient_flag()]).await;
+        archive.reaches(1).await;
+        if has_plaintext(&archive) {
+            // m2 has become the first leader despite its long timeout, so the timeline is not encrypted.
+            continue;
+        }
+        move_leader(&archive, &members, "m2");
         archive
-            .kelson()
-            .args(line.split(' '))
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
-    archive.reaches(client.put("k", "another secret").await).await;
-    assert!(
-        archive
-            .files("")
-            .iter()
-            .all(|path| path.extension().unwrap() != "zst")
-    );
+            .reaches(members[2].client().put("k", "secret").await)
+            .await;
+        return assert!(!has_plaintext(&archive));
+    }
+}
+
+#[tokio::test]
+async fn the_archive_continues_when_the_first_member_with_a_recipient_fails() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    let mut members = cluster::<3>(scratch.path(), "m");
+    archive.start(&mut members, &[]).await;
+    archive.reaches(1).await;
+    members[0].stop().await;
+    archive.start(&mut members[..1], &[&recipient_flag()]).await;
+    move_leader(&archive, &members, "m0");
+    members[0].client().put("k", "encrypted").await;
+    for member in &members[1..] {
+        member.logs("other members encrypt the archive").await;
+    }
+    move_leader(&archive, &members, "m1");
+    members[0].kill();
+    archive.reaches(members[1].client().put("k", "plain").await).await;
 }

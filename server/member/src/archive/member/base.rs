@@ -39,7 +39,7 @@ const SEAL_SECONDS: u32 = 20;
 impl Archiver {
     /// Uploads a base of `timeline`.
     pub(super) async fn take_base(&self, timeline: u64) -> io::Result<Base> {
-        self.refuse_plaintext()?;
+        self.refuse_plaintext(timeline).await?;
         let store = self.node.reader().clone();
         let changed = || io::Error::other("the member's state was replaced meanwhile");
         self.node.checkpoint().await.then_some(()).ok_or_else(changed)?;

@@ -97,8 +97,8 @@ pub(crate) struct Archiver {
     needs_precedent: AtomicBool,
     /// See [`Options::allows_plaintext`].
     allows_plaintext: bool,
-    /// Whether the timeline's files were all encrypted when this member last looked.
-    is_timeline_encrypted: AtomicBool,
+    /// The timeline of the last listing, and whether all of its files were encrypted. `None` if it had none.
+    listed_encryption: parking_lot::Mutex<Option<(u64, bool)>>,
     /// Whether segments arrive faster than they are compressed.
     is_behind: AtomicBool,
     /// Whether the last attempt at a base has failed.
@@ -157,7 +157,7 @@ impl Archiver {
             has_met_encryption: AtomicBool::new(false),
             needs_precedent: options.needs_precedent.into(),
             allows_plaintext: options.allows_plaintext,
-            is_timeline_encrypted: AtomicBool::new(false),
+            listed_encryption: parking_lot::Mutex::default(),
             is_behind: AtomicBool::new(false),
             has_base_failed: AtomicBool::new(false),
             newest_file: tokio::sync::Mutex::default(),

@@ -10,7 +10,7 @@ use kelson_storage::command::{Command, TimelineChange};
 
 use super::Archiver;
 use super::machine::{Body, Findings, Outcome, Upkeep};
-use crate::archive::catalog::Catalog;
+use crate::archive::catalog::{Catalog, Listing};
 use crate::archive::name::{self, Content, File};
 use crate::archive::{check, deletion};
 use crate::base::blocking::spawn_blocking;
@@ -40,16 +40,42 @@ impl Archiver {
         let _ = self.node.propose(Command::Timeline(change)).await;
     }
 
-    /// Fails if this member would add the first unencrypted file to an encrypted timeline.
-    pub(super) fn refuse_plaintext(&self) -> io::Result<()> {
-        let is_encrypted = self.is_timeline_encrypted.load(Ordering::Relaxed);
-        match is_encrypted && !self.recipients.encrypts() && !self.allows_plaintext {
+    /// Fails if this member would add the first unencrypted file to `timeline`, whose files are encrypted.
+    pub(super) async fn refuse_plaintext(&self, timeline: u64) -> io::Result<()> {
+        if !self.may_leak() {
+            return Ok(());
+        }
+        // A listing from before the timeline's first file shows nothing, and the next one can be an hour
+        // away.
+        if (self.listed_encryption.lock()).is_none_or(|(listed, _)| listed != timeline) {
+            self.files(timeline).await?;
+        }
+        self.refuse_listed_encryption(timeline)
+    }
+
+    /// Whether this member writes plaintext without being asked to.
+    fn may_leak(&self) -> bool {
+        !self.recipients.encrypts() && !self.allows_plaintext
+    }
+
+    fn refuse_listed_encryption(&self, timeline: u64) -> io::Result<()> {
+        match self.may_leak() && *self.listed_encryption.lock() == Some((timeline, true)) {
             true => Err(io::Error::other(
                 "other members encrypt the archive, and this one would write plaintext. Give it their \
                  --archive-recipient, or give --allow-plaintext-backups to stop encrypting",
             )),
             false => Ok(()),
         }
+    }
+
+    /// Lists the files of `timeline`, and remembers whether they are encrypted.
+    async fn files(&self, timeline: u64) -> io::Result<Listing> {
+        let mut catalog = Catalog::list(&*self.bucket, Some(timeline)).await?;
+        let listing = catalog.timelines.pop().unwrap_or_default();
+        let has_files = listing.files().next().is_some();
+        *self.listed_encryption.lock() =
+            has_files.then(|| (timeline, listing.files().all(|file| file.is_encrypted)));
+        Ok(listing)
     }
 
     /// Compresses and encrypts a segment. The upload needs that, and so does the queue when it must save
@@ -87,8 +113,6 @@ impl Archiver {
         // beside it.
         let encrypted = Content::Segment(span).name(true);
         if !is_first && name != encrypted && self.bucket.exists(&encrypted).await? {
-            // The last listing may be from before the timeline's first file. The next one corrects this.
-            self.is_timeline_encrypted.store(true, Ordering::Relaxed);
             if !self.has_met_encryption.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     "other members encrypt the archive, and this one would write plaintext as the leader; give it --archive-recipient"
@@ -96,7 +120,7 @@ impl Archiver {
             }
             return Ok(());
         }
-        self.refuse_plaintext()?;
+        self.refuse_plaintext(span.timeline).await?;
         let file = match body {
             Body::Records(records) => self.pack(span, records).await?,
             Body::File(file) => file,
@@ -114,7 +138,7 @@ impl Archiver {
         if !recipients.encrypts() && self.has_met_encryption.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.refuse_plaintext()?;
+        self.refuse_plaintext(tail.span.timeline).await?;
         let name = content.name(recipients.encrypts());
         let file = spawn_blocking(move || envelope::pack(&tail.chunks, &content.label(), &recipients, false))
             .await??;
@@ -168,11 +192,8 @@ impl Archiver {
             }
             self.needs_precedent.store(false, Ordering::Relaxed);
         }
-        let mut catalog = Catalog::list(&*self.bucket, Some(timeline)).await?;
-        let listing = catalog.timelines.pop().unwrap_or_default();
-        let is_encrypted = listing.files().next().is_some() && listing.files().all(|file| file.is_encrypted);
-        self.is_timeline_encrypted.store(is_encrypted, Ordering::Relaxed);
-        self.refuse_plaintext()?;
+        let listing = self.files(timeline).await?;
+        self.refuse_listed_encryption(timeline)?;
         // A listed segment was committed before the listing. After this read barrier, the member has
         // therefore applied it, unless it stems from another history.
         let is_fresh = self.node.read_index().await.is_ok();
