@@ -4,7 +4,7 @@
 //! it too.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kelson_storage::disk::{Disk, DiskFile, DiskSpace};
 
@@ -26,11 +26,9 @@ pub(super) fn keep(disk: &dyn Disk, config: &NodeConfig, revision: u64) {
         member.join("before-raise.tmp"),
         member.join(format!("before-raise-{revision}.db")),
     );
-    // A file that stays only takes room, which `copy` checks.
-    for name in outdated(disk.list(&member).unwrap_or_default(), revision) {
-        let _ = disk.remove(&member.join(name));
-    }
-    match copy(disk, &config.database(), &partial, &kept) {
+    let outdated = outdated(disk.list(&member).unwrap_or_default(), revision);
+    let outdated: Vec<_> = outdated.iter().map(|name| member.join(name)).collect();
+    match copy(disk, &config.database(), &partial, &kept, &outdated) {
         Ok(()) => tracing::warn!(
             path = %kept.display(),
             "kept a copy of the database with its history, for `kelson snapshot put-back`; delete it when you no longer \
@@ -57,16 +55,26 @@ fn outdated(names: Vec<String>, revision: u64) -> Vec<String> {
     copies.into_iter().map(|(_, name)| name).collect()
 }
 
-fn copy(disk: &dyn Disk, database: &Path, partial: &Path, kept: &Path) -> io::Result<()> {
+/// Deletes the `outdated` copies only if the new one then fits.
+fn copy(
+    disk: &dyn Disk,
+    database: &Path,
+    partial: &Path,
+    kept: &Path,
+    outdated: &[PathBuf],
+) -> io::Result<()> {
     let source = disk.open(database, false)?;
     let length = source.length()?;
     let bytes = source.disk_bytes().unwrap_or(length);
+    let stored_bytes = |path: &PathBuf| disk.open(path, false).ok()?.disk_bytes();
+    let freed_bytes = outdated.iter().filter_map(stored_bytes).sum();
     if let Some(space) = DiskSpace::of(disk, parent(kept))
-        && !has_room(space, bytes)
+        && !has_room(space, freed_bytes, bytes)
     {
         let what = format!("no room for {bytes} bytes, with {} free", space.free_bytes);
         return Err(io::Error::new(io::ErrorKind::StorageFull, what));
     }
+    outdated.iter().try_for_each(|path| disk.remove(path))?;
     let target = disk.open(partial, true)?;
     target.set_length(0)?;
     target.set_length(length)?;
@@ -76,10 +84,11 @@ fn copy(disk: &dyn Disk, database: &Path, partial: &Path, kept: &Path) -> io::Re
     disk.sync_directory(parent(kept))
 }
 
-/// Whether a copy of `bytes` leaves the room that a backup leaves, and room for a snapshot from the leader.
-fn has_room(space: DiskSpace, bytes: u64) -> bool {
+/// Whether a copy of `bytes` leaves the room that a backup leaves, and room for a snapshot from the leader,
+/// once `freed_bytes` have been deleted.
+fn has_room(space: DiskSpace, freed_bytes: u64, bytes: u64) -> bool {
     let left = space.backup_margin_bytes().max(bytes + space.reserve_bytes());
-    space.free_bytes >= bytes + left
+    space.free_bytes + freed_bytes >= bytes + left
 }
 
 /// Copies all of `source` but its holes.
@@ -117,8 +126,9 @@ mod tests {
     #[test]
     fn a_copy_leaves_room_for_a_snapshot_of_the_same_size() {
         let space = |free_gib: u64| DiskSpace::new(free_gib << 30, 20 << 30);
-        assert!(has_room(space(17), 8 << 30));
-        assert!(!has_room(space(16), 8 << 30));
-        assert!(!has_room(space(0), 1 << 20));
+        assert!(has_room(space(17), 0, 8 << 30));
+        assert!(has_room(space(9), 8 << 30, 8 << 30));
+        assert!(!has_room(space(16), 0, 8 << 30));
+        assert!(!has_room(space(0), 0, 1 << 20));
     }
 }
