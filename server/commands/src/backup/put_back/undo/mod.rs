@@ -32,7 +32,7 @@ use crate::backup::authors::Authors;
 use crate::backup::diff;
 use crate::common::arguments::Arguments;
 use crate::common::flag::Flag;
-use crate::common::output::{CommandError, say};
+use crate::common::output::CommandError;
 use kelson_member::base::key_text::{bounded, escape};
 
 /// The flags that select revisions, and say what to do about conflicts.
@@ -210,17 +210,15 @@ impl Undo {
             repeat: &format!("it is safe to repeat the command with --from-revision {first} --to-revision {last} instead of times"),
         };
         let written = self.job.finish(plan, cluster)?;
-        if self.has_start_time && !self.job.should_write {
-            say(&format!(
-                "a relative time moves with the clock; to apply exactly this plan, replace the times with --from-revision {first} \
-                 --to-revision {last}\n"
-            ));
-        }
-        Ok(write!(
-            output,
-            "{}",
-            summary(&steps, self.job.should_write, &written)
-        )?)
+        let next_step = match self.has_start_time {
+            // The same times can select other changes later.
+            true => format!(
+                "repeat with --apply, and with --from-revision {first} --to-revision {last} instead of times"
+            ),
+            false => "repeat with --apply".to_owned(),
+        };
+        let next_step = (!self.job.should_write).then_some(&*next_step);
+        Ok(write!(output, "{}", summary(&steps, next_step, &written))?)
     }
 
     /// Returns a step for each touched key. The keys that existed come first, in the order of their creation.
@@ -314,8 +312,9 @@ fn print(
     output.flush()
 }
 
-/// Returns the last lines of the output. `written` has the revision of each transaction.
-fn summary(steps: &[Step], is_applied: bool, written: &[u64]) -> String {
+/// Returns the last lines of the output. `next_step` says how to apply a plan that was only printed.
+/// `written` has the revision of each transaction.
+fn summary(steps: &[Step], next_step: Option<&str>, written: &[u64]) -> String {
     let actions = [
         Action::Create,
         Action::Replace,
@@ -326,9 +325,9 @@ fn summary(steps: &[Step], is_applied: bool, written: &[u64]) -> String {
     ];
     let [created, replaced, deleted, unchanged, skipped, leased] = actions.map(|action| count(steps, action));
     let rest = format!("{unchanged} unchanged, {skipped} skipped as conflicts, {leased} skipped as leased");
-    if !is_applied {
+    if let Some(next_step) = next_step {
         return format!(
-            "would create {created} keys, replace {replaced} and delete {deleted}; {rest}; repeat with --apply\n"
+            "would create {created} keys, replace {replaced} and delete {deleted}; {rest}; {next_step}\n"
         );
     }
     let mut summary = format!("created {created} keys, replaced {replaced} and deleted {deleted}; {rest}\n");
