@@ -29,8 +29,8 @@ pub(super) const COMMAND: Command = Command {
          it. Their data is moved to member.old.N. Writes that never reached that member are lost. The \
          revision is then raised and compacted, so that clients list again, unless the command has read the logs \
          of a majority of the voters.\n\
-         NAME=ADDRESS gives the new address of a member whose disk was moved or copied, and always raises the \
-         revision. If copies of the disks have kept their addresses, add --from-copies.\n\
+         NAME=ADDRESS gives the new address of a member whose disk was moved or copied, and raises the revision \
+         even with those logs. If copies of the disks have kept their addresses, add --from-copies.\n\
          The command refuses to run while the cluster has a quorum or could regain one, and while a host \
          that --without does not name is unreachable over SSH.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
