@@ -77,8 +77,6 @@ restore:
     # A time, or `latest`.
     at: ""
     timeline: ""
-    # With encryption, the unencrypted export stays in memory. This puts it on the node's disk instead.
-    onDisk: false
   # A Secret whose key `identity` is the private age key.
   identitySecret: ""
 

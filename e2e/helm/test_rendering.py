@@ -68,13 +68,6 @@ def test_the_manuals_identities_and_a_secret_reach_the_members_and_a_restore():
             assert word in objects["Job/restore-3100000000000"]
 
 
-def test_the_export_of_encrypted_data_stays_off_the_nodes_disk():
-    for secret, on_disk, is_in_memory in [("keys", False, True), ("keys", True, False), ("", False, False)]:
-        values = {**RESTORE, "encryption": {"existingSecret": secret}}
-        job = render(values, flags=("--set", f"restore.archive.onDisk={str(on_disk).lower()}"))["Job/restore-3100000000000"]
-        assert ("emptyDir: {medium: Memory}" in job) == is_in_memory
-
-
 def test_a_volume_that_is_too_small_for_the_quota_is_a_warning():
     cases: list[tuple[dict[str, object], str]] = [
         ({}, ""),

@@ -103,7 +103,6 @@ def test_failed_restore_job_is_reported_and_keeps_its_log(release, namespace):
     assert not release.run("helm list --short").strip(), "the chart was installed without the restored data"
     release.run(f"helm install kelson {CHART} --values values.yaml")
     fail("Restore 1", FROM_CLAIM, "No such file")
-    # Here the Job's init container fails.
     fail("Restore 1", "restore.archive.at=latest,archive.url=file:///no-such-archive", "no-such-archive")
 
 

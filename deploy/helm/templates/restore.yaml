@@ -31,45 +31,21 @@ spec:
   backoffLimit: 0
   template:
     {{- include "kelson.jobPod" (dict "root" (dict "Values" $values "Release" .Release) "component" "restore") | nindent 4 }}
-      {{- if $restore.archive.at }}
-      initContainers:
-        - name: export
-          {{- include "kelson.container" . | nindent 10 }}
-          args:
-            - archive
-            - export
-            - {{ required "restore.archive.at needs archive.url" .Values.archive.url | quote }}
-            - /restore/backup.db
-            - {{ print "--at=" $restore.archive.at | quote }}
-            {{- with $restore.archive.timeline }}
-            - {{ print "--timeline=" (include "kelson.text" .) | quote }}
-            {{- end }}
-            {{- if $secrets.identity }}
-            - --identity=/etc/kelson/identity/identity
-            {{- end }}
-          {{- if .Values.extraEnv }}
-          env:
-            {{- include "kelson.extraEnv" . | nindent 12 }}
-          {{- end }}
-          {{- with .Values.archive.existingSecret }}
-          envFrom:
-            - secretRef: {name: {{ quote . }}}
-          {{- end }}
-          resources: {{ toJson .Values.resources }}
-          volumeMounts:
-            - {name: source, mountPath: /restore}
-            {{- if $secrets.identity }}
-            - {name: identity, mountPath: /etc/kelson/identity, readOnly: true}
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
-      {{- end }}
       containers:
         - name: restore
           {{- include "kelson.container" . | nindent 10 }}
           args:
             - snapshot
             - restore
-            - {{ print "/restore/" (ternary "backup.db" $restore.snapshot.path (not $restore.snapshot.claimName)) | quote }}
+            {{- if $restore.archive.at }}
+            - {{ required "restore.archive.at needs archive.url" .Values.archive.url | quote }}
+            - {{ print "--at=" $restore.archive.at | quote }}
+            {{- with $restore.archive.timeline }}
+            - {{ print "--timeline=" (include "kelson.text" .) | quote }}
+            {{- end }}
+            {{- else }}
+            - {{ print "/restore/" $restore.snapshot.path | quote }}
+            {{- end }}
             - --data-dir=/var/lib/etcd/data
             - --name={{ $set }}-0
             - --initial-advertise-peer-urls={{ include "kelson.urls" $first }}
@@ -82,10 +58,24 @@ spec:
             {{- if $secrets.identity }}
             - --identity=/etc/kelson/identity/identity
             {{- end }}
+          {{- if $restore.archive.at }}
+          env:
+            {{- if .Values.extraEnv }}
+            {{- include "kelson.extraEnv" . | nindent 12 }}
+            {{- end }}
+            - {name: TMPDIR, value: /restore}
+          {{- with .Values.archive.existingSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
+          {{- end }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/etcd}
-            - {name: source, mountPath: /restore, readOnly: true}
+            - {name: source, mountPath: /restore, readOnly: {{ not $restore.archive.at }}}
+            {{- if $restore.archive.at }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- end }}
             {{- range $directory, $secret := $secrets }}
             {{- if $secret }}
             - {name: {{ $directory }}, mountPath: /etc/kelson/{{ $directory }}, readOnly: true}
@@ -97,9 +87,6 @@ spec:
         - name: source
           {{- if $restore.snapshot.claimName }}
           persistentVolumeClaim: {claimName: {{ quote $restore.snapshot.claimName }}}
-          {{- else if and $secrets.encryption (not $restore.archive.onDisk) }}
-          {{- /* The export is not encrypted, so it must not reach the node's disk. */}}
-          emptyDir: {medium: Memory}
           {{- else }}
           emptyDir: {}
           {{- end }}

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use kelson_launcher::{Member, command_in, eventually};
 
@@ -130,31 +131,61 @@ async fn a_restore_needs_a_key_to_replace_encrypted_data_and_unpacks_no_plaintex
     );
     shell(scratch.path(), "mv lost.db m0/member/snap/db");
 
-    // The temporary file has no name, so only the system calls show its contents.
     let restore = members[0].restoring(&kelson(), &format!("- --replace {KEY}"));
-    let mut strace = command_in(Path::new("strace"), scratch.path());
-    strace.args([
-        "-f",
-        "-s",
-        "2000000",
-        "-e",
-        "trace=write,pwrite64,writev,pwritev",
-        "-o",
-        "calls",
-    ]);
-    strace.arg(restore.get_program()).args(restore.get_args());
-    let Ok(output) = strace
-        .stdin(fs::File::open(scratch.path().join("s.db")).unwrap())
-        .output()
-    else {
+    let snapshot = fs::File::open(scratch.path().join("s.db")).unwrap();
+    let Some(written) = writes_of(&restore, snapshot.into(), scratch.path()) else {
         return kelson_launcher::skip("strace");
     };
-    assert!(output.status.success(), "{output:?}");
-    assert!(
-        !fs::read_to_string(scratch.path().join("calls"))
-            .unwrap()
-            .contains(SECRET)
-    );
+    assert!(!written.contains(SECRET));
     start_all(&mut members, &kelson(), &[KEY]).await;
     assert_eq!(members[0].client().get("password").await.unwrap().value, SECRET);
+}
+
+#[tokio::test]
+async fn a_restore_from_the_archive_writes_no_plaintext() {
+    const SECRET: &str = "correct-horse-battery";
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = encrypted_member(scratch.path());
+    let url = format!("file://{}/archive", scratch.path().display());
+    // More than the merge keeps in memory. The base has the first values, and segments have the others.
+    let value = SECRET.repeat(30_000);
+    start_all(&mut members, &kelson(), &[KEY]).await;
+    for key in ["a", "b"] {
+        members[0].client().put(key, &value).await;
+    }
+    members[0].stop().await;
+    let flags = [KEY, "--allow-plaintext-backups", "--archive-url", &url];
+    start_all(&mut members, &kelson(), &flags).await;
+    members[0].logs("archived a base").await;
+    for key in ["c", "d"] {
+        members[0].client().put(key, &value).await;
+    }
+    members[0].stop().await;
+
+    let several = "--initial-cluster default=http://localhost:2380,b=http://localhost:2381";
+    let line = format!("snapshot restore {url} --at latest --data-dir several {several}");
+    let refusal = kelson_launcher::outcome(command_in(&kelson(), scratch.path()).args(line.split(' ')));
+    assert!(refusal.unwrap_err().contains("kelson archive export"));
+
+    shell(scratch.path(), "rm -r m0");
+    let restore = members[0].restoring(&kelson(), &format!("{url} --at latest {KEY}"));
+    let Some(written) = writes_of(&restore, Stdio::null(), scratch.path()) else {
+        return kelson_launcher::skip("strace");
+    };
+    assert!(!written.contains(SECRET));
+    start_all(&mut members, &kelson(), &[KEY]).await;
+    for key in ["a", "b", "c", "d"] {
+        assert_eq!(members[0].client().get(key).await.unwrap().value, value);
+    }
+}
+
+/// Runs `command` in `directory`, and returns its write calls, or `None` without `strace`. A temporary file
+/// has no name, so only those calls show its contents.
+fn writes_of(command: &Command, input: Stdio, directory: &Path) -> Option<String> {
+    let mut strace = command_in(Path::new("strace"), directory);
+    strace.args("-f -s 2000000 -e trace=write,pwrite64,writev,pwritev -o calls".split(' '));
+    strace.arg(command.get_program()).args(command.get_args());
+    let output = strace.stdin(input).output().ok()?;
+    assert!(output.status.success(), "{output:?}");
+    Some(fs::read_to_string(directory.join("calls")).expect("the trace"))
 }

@@ -28,7 +28,8 @@
 //!
 //! No part of a file is returned before its checksum has been verified. Memory holds the keys, up to
 //! [`PREFETCH`] compressed segments and one decompressed segment. The base and all values are kept in unnamed
-//! temporary files, so an archive can be much larger than the memory.
+//! temporary files, so an archive can be much larger than the memory. Those files are encrypted with keys
+//! that exist only in memory.
 
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -39,7 +40,6 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use kelson_storage::archive::{Records, SEGMENT_BYTES_MAX};
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::os::RealDisk;
-use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::{Database, KeyFilter, Merge, MergeError};
 use kelson_storage::sys::parallel;
 
@@ -48,6 +48,7 @@ use super::catalog::Catalog;
 use super::name::{Content, File};
 use super::route::{Route, Target};
 use crate::base::envelope::{self, Identities};
+use crate::base::input_file::InputFile;
 use crate::base::write_behind::write_behind;
 
 /// The number of segments that are fetched concurrently.
@@ -216,7 +217,9 @@ impl Reader {
         let unpacked = self.unpack(file, content.map_err(|why| ReadError::of(file, why))?)?;
         // The temporary file has no name. This text takes the place of its path in error messages.
         let name = Path::new("the snapshot in it");
-        let disk = ReadOnlyDisk::with_file(name, unpacked).map_err(unwritable)?;
+        let disk = unpacked
+            .into_disk(name)
+            .map_err(|fault| ReadError::Other(fault.to_string()))?;
         let load = |scratch| {
             let snapshot = Database::open(&disk, name)?;
             let verify = || snapshot.verify_digest(&mut |_| ());
@@ -226,7 +229,8 @@ impl Reader {
             verified?;
             merge
         };
-        let merge = load(self.scratch_file()?).map_err(|error| self.merge_failed(file, error))?;
+        let spool = tempfile::tempfile_in(&self.scratch).map_err(unwritable)?;
+        let merge = load(spool).map_err(|error| self.merge_failed(file, error))?;
         // The route was chosen by file names alone, so check that the content matches the name.
         match file.content {
             Content::Base(base)
@@ -315,7 +319,7 @@ impl Reader {
 
     /// Copies the decompressed `content` of `file` to a temporary file. It fails rather than use more than
     /// half of the free space, because the merge needs the other half for its copy of the values.
-    fn unpack(&self, file: &File, mut content: impl Read) -> Result<std::fs::File, ReadError> {
+    fn unpack(&self, file: &File, mut content: impl Read) -> Result<InputFile, ReadError> {
         let (mut unpacked, mut buffer) = (self.scratch_file()?, vec![0; 512 * 1024]);
         let space = DiskSpace::of(&RealDisk::new(), &self.scratch);
         let mut room = space.and_then(DiskSpace::unpacked_bytes_max).unwrap_or(u64::MAX);
@@ -336,8 +340,8 @@ impl Reader {
         copied.map(|()| unpacked)
     }
 
-    fn scratch_file(&self) -> Result<std::fs::File, ReadError> {
-        tempfile::tempfile_in(&self.scratch).map_err(|error| self.scratch_failed(&error))
+    fn scratch_file(&self) -> Result<InputFile, ReadError> {
+        InputFile::temporary(&self.scratch, true).map_err(|error| self.scratch_failed(&error))
     }
 }
 

@@ -11,6 +11,7 @@ pub mod elections;
 pub mod encryption;
 pub mod envelope;
 pub mod escape;
+pub mod input_file;
 mod key_command;
 pub mod key_text;
 pub mod list;

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use crate::disk::Keystream;
+
 /// Bytes that are collected before they are written.
 const BUFFER_BYTES: usize = if cfg!(test) { 64 } else { 1024 * 1024 };
 
@@ -20,6 +22,8 @@ pub(super) struct Place {
 /// Records in the order of their arrival. The file takes at most twice their size, plus [`SLACK_BYTES`].
 pub(super) struct Spool {
     file: File,
+    /// Encrypts the file, because the values may come from an encrypted backup.
+    keystream: Keystream,
     written: u64,
     buffer: Vec<u8>,
     live_bytes: u64,
@@ -29,6 +33,7 @@ impl Spool {
     pub(super) fn new(file: File) -> Self {
         Self {
             file,
+            keystream: Keystream::random(),
             written: 0,
             buffer: Vec::new(),
             live_bytes: 0,
@@ -52,6 +57,7 @@ impl Spool {
         }
         let mut record = vec![0; place.bytes];
         self.file.read_exact_at(&mut record, place.offset)?;
+        self.keystream.apply(&mut record, place.offset);
         Ok(record)
     }
 
@@ -69,18 +75,24 @@ impl Spool {
         let mut live: Vec<_> = live.collect();
         live.sort_unstable_by_key(|place| place.offset);
         (self.written, self.live_bytes) = (0, 0);
+        // A key may encrypt each offset only once.
+        let old_keystream = std::mem::replace(&mut self.keystream, Keystream::random());
         let mut record = Vec::new();
         // A record is written at or before its old place, so none is overwritten before it is read.
         for place in live {
             record.resize(place.bytes, 0);
             self.file.read_exact_at(&mut record, place.offset)?;
+            old_keystream.apply(&mut record, place.offset);
             *place = self.push(&record)?;
         }
         Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.write_all_at(&self.buffer, self.written)?;
+        self.keystream.apply(&mut self.buffer, self.written);
+        // After a failure, the buffer must still be readable.
+        (self.file.write_all_at(&self.buffer, self.written))
+            .inspect_err(|_| self.keystream.apply(&mut self.buffer, self.written))?;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())

@@ -6,7 +6,7 @@ mod export;
 mod history;
 mod list;
 mod put_back;
-mod source;
+pub(super) mod source;
 mod undo;
 mod verify;
 

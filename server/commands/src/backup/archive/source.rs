@@ -1,10 +1,10 @@
 //! [`Source`]: the archive that a subcommand names, and the flags that select a part of it.
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kelson_storage::etcd::KeyFilter;
+use kelson_storage::etcd::{Database, KeyFilter};
 
 use crate::common::arguments::Arguments;
 use crate::common::flag::{Flag, IDENTITY};
@@ -17,8 +17,10 @@ use kelson_member::archive::reader::{Reader, Restored};
 use kelson_member::archive::route::{Rival, Route, Target, selects};
 use kelson_member::archive::{name, time};
 use kelson_member::base::clock::wall_time;
+use kelson_member::base::input_file::InputFile;
 use kelson_member::base::key_text::printable;
 use kelson_member::base::runtime::Runtime;
+use kelson_member::base::write_behind::write_behind;
 use kelson_member::config::archive::Location;
 
 pub(super) const TIMELINE: Flag =
@@ -165,6 +167,29 @@ impl Source {
     }
 }
 
+/// Returns the state of all keys at `--at` as a snapshot, in an encrypted temporary file, and a line that
+/// says which moment that is.
+pub(in crate::backup) fn snapshot(arguments: &Arguments) -> Result<(Database, String), CommandError> {
+    let target = moment(arguments)?;
+    let source = Source::open(arguments, std::env::temp_dir())?;
+    let Restored {
+        merge, id, time_ms, ..
+    } = source.restore(target, &with_prefix(Vec::new()))?;
+    let write = || {
+        let mut file = InputFile::temporary(&source.reader.scratch, true)?;
+        let bar = progress::bar("writing", merge.snapshot_bytes()?);
+        write_behind(&mut file, |output| {
+            merge.write_snapshot(&mut progress::Counted::new(output, bar))
+        })??;
+        Ok(file)
+    };
+    let file = write().map_err(|error| source.reader.scratch_failed(&error).to_string())?;
+    let name = Path::new("the exported snapshot");
+    let (revision, time) = (merge.revision(), time::format(time_ms));
+    let origin = format!("the data is that of revision {revision} of timeline {id}, as of {time}");
+    Ok((Database::open(&file.into_disk(name)?, name)?, origin))
+}
+
 /// Reads the operand.
 pub(super) fn location(arguments: &Arguments) -> Result<Location, CommandError> {
     Location::parse(&arguments.operands[0]).map_err(|why| CommandError::Syntax(format!("invalid URL: {why}")))
@@ -181,10 +206,17 @@ fn warn_of_retry(cause: &str) {
 /// Reads `--at` or `--revision`.
 pub(super) fn target(arguments: &Arguments) -> Result<Target, CommandError> {
     match (arguments.text("at"), arguments.number("revision")?) {
-        (Some("latest"), None) => Ok(Target::Latest),
-        (Some(_), None) => Ok(Target::Time(time_of(arguments, "at")?.unwrap_or_default())),
+        (Some(_), None) => moment(arguments),
         (None, Some(revision)) => Ok(Target::Revision(revision)),
         _ => Err(CommandError::syntax("give either --at or --revision")),
+    }
+}
+
+/// Reads `--at`.
+fn moment(arguments: &Arguments) -> Result<Target, CommandError> {
+    match arguments.text("at") {
+        Some("latest") => Ok(Target::Latest),
+        _ => Ok(Target::Time(time_of(arguments, "at")?.unwrap_or_default())),
     }
 }
 

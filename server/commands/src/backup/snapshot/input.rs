@@ -41,6 +41,16 @@ pub struct Input {
     pub(crate) staleness: Option<String>,
 }
 
+impl From<Database> for Input {
+    fn from(database: Database) -> Self {
+        Self {
+            database,
+            rescue_report: None,
+            staleness: None,
+        }
+    }
+}
+
 impl Input {
     /// Opens the file, stream or data directory that `arguments` names. All but a plain snapshot file is
     /// first written to a temporary file in `scratch`, encrypted if the caller `encrypts`.
@@ -84,11 +94,7 @@ impl Input {
                 &unpacker,
             );
         }
-        Ok(Self {
-            database: Database::open(&disk, name)?,
-            rescue_report: None,
-            staleness: None,
-        })
+        Ok(Database::open(&disk, name)?.into())
     }
 
     /// As [`Input::open`] with the temporary directory of the environment, and verifies the digest if there

@@ -4,7 +4,6 @@
 mod export;
 mod history;
 pub mod input;
-mod input_file;
 mod inspect;
 mod put_back;
 mod replaced;

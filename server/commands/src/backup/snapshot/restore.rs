@@ -10,6 +10,7 @@ use super::input::{self, Input};
 use super::replaced::{Replaced, refuse_encrypted};
 use super::rescue::ALLOW_STALE;
 use super::revision::RevisionFlags;
+use crate::backup::archive::source;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, KEYS, WRITE_OUT};
@@ -31,6 +32,8 @@ pub(super) const COMMAND: Command = Command {
             list again. A single member takes that revision from the clock; several members need --new-revision.\n\
             FILE may be compressed with gzip, zstd or zip, or be - for standard input; it is then unpacked in \
             --data-dir. It may also be the data directory of a stopped member, or a copy of its member/snap/db.\n\
+            With --at, FILE is the URL of an archive, and the new cluster has one member. $TMPDIR then needs room for 3 \
+            times the database.\n\
             The first encryption key encrypts the new directory, and all of them can decrypt FILE. With a key, no plaintext is \
             written to the disk.",
     takes: Takes::Operands(&["file"]),
@@ -54,6 +57,8 @@ pub(super) const COMMAND: Command = Command {
         Flag::switch("keep-revision", "false", "Keep the snapshot's revision and history, as etcdutl does. Safe only if no \
             client has seen a change that the snapshot lacks."),
         ALLOW_STALE,
+        Flag::value("at", "", "Restore this moment of an archive: a time, or `latest`."),
+        Flag::value("timeline", "", "With --at, the beginning of a timeline's id; required if several have that moment."),
         Flag::switch("compression", "true", "Compress the rows."),
         // For scripts that were written for etcdutl.
         Flag::ignored_value("initial-memory-map-size"),
@@ -83,6 +88,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let should_verify_digest = !arguments.is_set("skip-hash-check")?;
     let config = member_config(arguments)?;
     let cluster = Bootstrap::new(&config.name, &config.cluster)?;
+    let is_archive = is_from_archive(arguments, &cluster)?;
     let encoding = Encoding::new(arguments.is_set("compression")?, arguments.keys()?.clone());
     let should_replace = arguments.is_set("replace")?;
     let allows_stale = arguments.is_set(ALLOW_STALE.name)?;
@@ -102,7 +108,13 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         database: snapshot,
         rescue_report,
         staleness,
-    } = Input::open(arguments, restore.scratch(), has_key)?;
+    } = if is_archive {
+        let (database, origin) = source::snapshot(arguments)?;
+        writeln!(output, "{origin}")?;
+        Input::from(database)
+    } else {
+        Input::open(arguments, restore.scratch(), has_key)?
+    };
     if let Some(refusal) = staleness.filter(|_| !allows_stale) {
         return Err(CommandError::Failed(refusal));
     }
@@ -184,6 +196,19 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         }
     }
     Ok(())
+}
+
+/// Whether the operand is the URL of an archive.
+fn is_from_archive(arguments: &Arguments, cluster: &Bootstrap) -> Result<bool, CommandError> {
+    match arguments.text("at").is_some() {
+        false if arguments.is_given("timeline") => Err(CommandError::syntax("--timeline needs --at")),
+        // The archive grows and the clock advances between the members' commands.
+        true if cluster.members.len() > 1 => Err(CommandError::syntax(
+            "--at restores a single member, because several could get different data. Run `kelson archive export` \
+             once, and restore that file on every member",
+        )),
+        is_archive => Ok(is_archive),
+    }
 }
 
 /// Returns the configuration that a server would derive from the [`MEMBER_FLAGS`] alone.

@@ -13,10 +13,10 @@ use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::os::RealDisk;
 use zip::ZipArchive;
 
-use super::input_file::InputFile;
 use crate::common::output::CommandError;
 use crate::common::progress;
 use kelson_member::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
+use kelson_member::base::input_file::InputFile;
 use kelson_member::data::data_dir::{HEAD_BYTES, starts_like_bbolt};
 
 /// Default limit of a copy, in bytes: 8 times the largest quota that etcd recommends.

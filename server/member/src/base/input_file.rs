@@ -1,4 +1,4 @@
-//! [`InputFile`]: a file that is read as a database, and is encrypted if it is a temporary copy that must be.
+//! [`InputFile`]: a backup that is being read, which is encrypted if it is a temporary copy that must be.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -9,13 +9,14 @@ use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
 
 /// A file, and its key if it has one. Writes may only append.
-pub(super) struct InputFile {
+pub struct InputFile {
     file: File,
     keystream: Option<Keystream>,
 }
 
 impl InputFile {
-    pub(super) fn plain(file: File) -> Self {
+    /// Wraps a file that is not encrypted.
+    pub fn plain(file: File) -> Self {
         Self {
             file,
             keystream: None,
@@ -23,7 +24,7 @@ impl InputFile {
     }
 
     /// Creates a file without a name in `directory`.
-    pub(super) fn temporary(directory: &Path, is_encrypted: bool) -> io::Result<Self> {
+    pub fn temporary(directory: &Path, is_encrypted: bool) -> io::Result<Self> {
         Ok(Self {
             file: tempfile::tempfile_in(directory)?,
             keystream: is_encrypted.then(Keystream::random),
@@ -31,7 +32,7 @@ impl InputFile {
     }
 
     /// Returns a disk on which `name` has the plain content.
-    pub(super) fn into_disk(self, name: &Path) -> Result<ReadOnlyDisk, Fault> {
+    pub fn into_disk(self, name: &Path) -> Result<ReadOnlyDisk, Fault> {
         ReadOnlyDisk::with_hidden_file(name, self.file, self.keystream)
             .map_err(|error| Fault::io("read", name, error))
     }
