@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{Archive, text};
 use crate::backup::data::state;
+use crate::backup::member::cluster;
 use crate::backup::tools::{kelson, run};
 
 #[tokio::test]
@@ -255,4 +256,38 @@ async fn foreign_entries_are_ignored_and_verify_misses_no_twin_and_no_base() {
             .unwrap()
             .contains("that base is still a snapshot")
     );
+}
+
+#[tokio::test]
+async fn a_restore_starts_above_the_revisions_of_all_timelines() {
+    const LATER: i64 = 4_000_000_000_000_000;
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    let (mut first, client) = archive.single("a", &[]).await;
+    let timeline = archive.reaches(client.put("k", b"v", 0).await).await;
+    first.stop().await;
+    let moment = format!(
+        "{} --at latest --timeline {}",
+        archive.url,
+        text(&timeline["timeline"])
+    );
+    let mut later = cluster::<1>(scratch.path(), "b");
+    (later[0].restore(&kelson(), &format!("{moment} --new-revision {LATER}"))).unwrap();
+    archive.start(&mut later, &[]).await;
+    let written = later[0].client().put("k", "later").await;
+    later[0].logs("archived a base").await;
+    later[0].stop().await;
+
+    let restore = |flags: &str| {
+        let line = format!("snapshot restore {moment} --data-dir c {flags}");
+        kelson_launcher::outcome(archive.kelson().args(line.split_whitespace()))
+    };
+    let refusal = restore("--new-revision 1000").unwrap_err();
+    assert!(refusal.contains(&format!("above {written}")), "{refusal}");
+    let report = restore("").unwrap();
+    let revision = report
+        .split("revision: ")
+        .nth(1)
+        .and_then(|rest| rest.split(',').next());
+    assert!(revision.unwrap().parse::<i64>().unwrap() > written, "{report}");
 }

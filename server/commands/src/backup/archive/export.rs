@@ -56,10 +56,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         output,
         "exported revision {revision} of timeline {id}, as of {time}, to {path} ({keys} keys, {bytes} bytes)"
     )?;
-    // Clients may have seen the revisions of any timeline, such as that of an earlier restore.
-    let links = source.catalog.timelines.iter().flat_map(|listing| &listing.links);
-    let highest = links.map(|link| link.span.to.revision).max().unwrap_or(revision);
-    let bump = highest
+    let bump = source
+        .highest_revision()
         .saturating_sub(revision)
         .saturating_add(UNARCHIVED_REVISIONS);
     Ok(writeln!(

@@ -1,5 +1,6 @@
 //! [`Source`]: the archive that a subcommand names, and the flags that select a part of it.
 
+use std::io::Write;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -113,6 +114,13 @@ impl Source {
         timelines.filter(move |listing| selects(selector, &name::directory(listing.id)))
     }
 
+    /// Returns the highest revision that clients may have seen. It can be in any timeline, such as that of an
+    /// earlier restore.
+    pub(super) fn highest_revision(&self) -> u64 {
+        let links = self.catalog.timelines.iter().flat_map(|listing| &listing.links);
+        links.map(|link| link.span.to.revision).max().unwrap_or(0)
+    }
+
     /// Returns the state of the keys that `filter` selects at `target`.
     pub(super) fn restore(&self, target: Target, filter: &KeyFilter) -> Result<Restored, CommandError> {
         self.check_rivals(target)?;
@@ -167,9 +175,12 @@ impl Source {
     }
 }
 
-/// Returns the state of all keys at `--at` as a snapshot, in an encrypted temporary file, and a line that
-/// says which moment that is.
-pub(in crate::backup) fn snapshot(arguments: &Arguments) -> Result<(Database, String), CommandError> {
+/// Returns the state of all keys at `--at` as a snapshot, in an encrypted temporary file, and
+/// [`Source::highest_revision`]. It tells `output` which moment that is.
+pub(in crate::backup) fn snapshot(
+    arguments: &Arguments,
+    output: &mut dyn Write,
+) -> Result<(Database, u64), CommandError> {
     let target = moment(arguments)?;
     let source = Source::open(arguments, std::env::temp_dir())?;
     let Restored {
@@ -186,8 +197,14 @@ pub(in crate::backup) fn snapshot(arguments: &Arguments) -> Result<(Database, St
     let file = write().map_err(|error| source.reader.scratch_failed(&error).to_string())?;
     let name = Path::new("the exported snapshot");
     let (revision, time) = (merge.revision(), time::format(time_ms));
-    let origin = format!("the data is that of revision {revision} of timeline {id}, as of {time}");
-    Ok((Database::open(&file.into_disk(name)?, name)?, origin))
+    writeln!(
+        output,
+        "the data is that of revision {revision} of timeline {id}, as of {time}"
+    )?;
+    Ok((
+        Database::open(&file.into_disk(name)?, name)?,
+        source.highest_revision(),
+    ))
 }
 
 /// Reads the operand.

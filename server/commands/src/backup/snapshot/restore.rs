@@ -9,7 +9,7 @@ use kelson_storage::revision::LONG_REVISION;
 use super::input::{self, Input};
 use super::replaced::{Replaced, refuse_encrypted};
 use super::rescue::ALLOW_STALE;
-use super::revision::RevisionFlags;
+use super::revision::{RevisionFlags, higher_revision_hint};
 use crate::backup::archive::source;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
@@ -33,7 +33,7 @@ pub(super) const COMMAND: Command = Command {
             FILE may be compressed with gzip, zstd or zip, or be - for standard input; it is then unpacked in \
             --data-dir. It may also be the data directory of a stopped member, or a copy of its member/snap/db.\n\
             With --at, FILE is the URL of an archive, and the new cluster has one member. $TMPDIR then needs room for 3 \
-            times the database.\n\
+            times the database, plus 64 MiB.\n\
             The first encryption key encrypts the new directory, and all of them can decrypt FILE. With a key, no plaintext is \
             written to the disk.",
     takes: Takes::Operands(&["file"]),
@@ -104,17 +104,17 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     if arguments.keys()?.ids().next().is_none() {
         refuse_encrypted(&config)?;
     }
+    let (input, archived_revision) = if is_archive {
+        let (database, highest_revision) = source::snapshot(arguments, output)?;
+        (database.into(), highest_revision)
+    } else {
+        (Input::open(arguments, restore.scratch(), has_key)?, 0)
+    };
     let Input {
         database: snapshot,
         rescue_report,
         staleness,
-    } = if is_archive {
-        let (database, origin) = source::snapshot(arguments)?;
-        writeln!(output, "{origin}")?;
-        Input::from(database)
-    } else {
-        Input::open(arguments, restore.scratch(), has_key)?
-    };
+    } = input;
     if let Some(refusal) = staleness.filter(|_| !allows_stale) {
         return Err(CommandError::Failed(refusal));
     }
@@ -132,13 +132,25 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
                 .to_owned(),
         ));
     }
-    // Clients may have seen every revision up to that of the data that is replaced.
-    let old_revision = old_member.as_ref().map_or(0, |member| member.revision);
+    // Clients may have seen every revision up to that of the data that is replaced, and those in the archive.
+    let old_revision = old_member
+        .as_ref()
+        .map_or(0, |member| member.revision)
+        .max(archived_revision);
     let revision_plan = revision_flags
         .map(|flags| flags.resolve(&snapshot, &cluster, old_revision))
         .transpose()?;
     let rewrite = revision_plan.map(|plan| plan.rewrite);
     let added_revisions = rewrite.map_or(0, |rewrite| rewrite.bump);
+    if is_archive
+        && added_revisions > 0
+        && snapshot.newest()?.0.saturating_add(added_revisions) <= archived_revision
+    {
+        return Err(CommandError::Failed(format!(
+            "the new revision must be above {archived_revision}, the highest in the archive, or clients may keep stale caches{}",
+            higher_revision_hint(archived_revision)
+        )));
+    }
     if let Some(old_member) = old_member {
         let (snapshot_revision, _) = snapshot.newest()?;
         let new_revision = snapshot_revision.saturating_add(added_revisions);
@@ -202,6 +214,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
 fn is_from_archive(arguments: &Arguments, cluster: &Bootstrap) -> Result<bool, CommandError> {
     match arguments.text("at").is_some() {
         false if arguments.is_given("timeline") => Err(CommandError::syntax("--timeline needs --at")),
+        true if arguments.is_given("from-wal-dir") || arguments.is_given("max-unpacked-bytes") => Err(
+            CommandError::syntax("--at excludes --from-wal-dir and --max-unpacked-bytes"),
+        ),
         // The archive grows and the clock advances between the members' commands.
         true if cluster.members.len() > 1 => Err(CommandError::syntax(
             "--at restores a single member, because several could get different data. Run `kelson archive export` \
