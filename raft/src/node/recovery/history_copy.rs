@@ -68,13 +68,19 @@ fn copy(
     let bytes = source.disk_bytes().unwrap_or(length);
     let stored_bytes = |path: &PathBuf| disk.open(path, false).ok()?.disk_bytes();
     let freed_bytes = outdated.iter().filter_map(stored_bytes).sum();
-    if let Some(space) = DiskSpace::of(disk, parent(kept))
-        && !has_room(space, freed_bytes, bytes)
-    {
-        let what = format!("no room for {bytes} bytes, with {} free", space.free_bytes);
-        return Err(io::Error::new(io::ErrorKind::StorageFull, what));
+    let check_room = |freed_bytes| match DiskSpace::of(disk, parent(kept)) {
+        Some(space) if !has_room(space, freed_bytes, bytes) => {
+            let what = format!("no room for {bytes} bytes, with {} free", space.free_bytes);
+            Err(io::Error::new(io::ErrorKind::StorageFull, what))
+        }
+        _ => Ok(()),
+    };
+    check_room(freed_bytes)?;
+    // A file that stays only takes room, which is checked again.
+    for path in outdated {
+        let _ = disk.remove(path);
     }
-    outdated.iter().try_for_each(|path| disk.remove(path))?;
+    check_room(0)?;
     let target = disk.open(partial, true)?;
     target.set_length(0)?;
     target.set_length(length)?;
