@@ -30,7 +30,7 @@ impl Outage {
         let (seconds, bytes_per_second) = match goal {
             Server::Kelson if has_shadows => (2, 512 * MIB),
             Server::Kelson => (2, 32 * MIB),
-            Server::Etcd => (5, 24 * MIB),
+            Server::Etcd => (5, 16 * MIB),
         };
         let has_static_pods = fleet.has_static_pods();
         let has_remote_api_server = fleet.states().any(|state| state.api_server == ApiServer::Remote);
