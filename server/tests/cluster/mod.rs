@@ -33,6 +33,7 @@ mod forced;
 mod give_way;
 mod histories;
 mod kills;
+mod late_claim;
 mod leader_changes;
 mod lease_checkpoints;
 mod left_behind;

@@ -19,7 +19,7 @@ const VOTER: usize = 0;
 const REPLICA: usize = 1;
 
 /// Adds `member` as a learner, starts it with `--replica`, and returns its id once it serves.
-async fn start_replica(cluster: &mut Members, member: usize) -> u64 {
+pub(super) async fn start_replica(cluster: &mut Members, member: usize) -> u64 {
     let added = cluster
         .client(VOTER)
         .add_learner(&[&cluster[member].peer_url])

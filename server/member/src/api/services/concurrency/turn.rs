@@ -38,6 +38,7 @@ pub(super) async fn take(
     place: &Place,
     value: Option<Bytes>,
 ) -> Result<Turn, ClientError> {
+    let mut has_lost_claim = false;
     loop {
         let request = pb::TxnRequest {
             compare: vec![created_at(&place.key, 0)],
@@ -55,15 +56,22 @@ pub(super) async fn take(
                 || may_have_waited(context, place, own.mod_revision).await
             {
                 let (own_context, place) = (context.clone(), place.clone());
+                // A claim that commits late must not displace a later call. Only one of several simultaneous
+                // calls meets that condition, so the others drop it instead of taking a round each.
+                let condition = match has_lost_claim {
+                    false => written_at(&place, own.mod_revision),
+                    true => created_at(&place.key, since),
+                };
                 // The claim voids the earlier withdrawals, so it needs its own even if the caller leaves now.
                 let claiming = context.tasks.spawn(async move {
-                    let claimed = claim(&own_context, &place, own.mod_revision, new_value).await?;
+                    let claimed = claim(&own_context, &place, condition, new_value).await?;
                     let waiter = Waiter::after(&own_context, &place, since, &claimed)?;
                     Ok::<_, ClientError>((claimed, waiter))
                 });
                 (entered, waiter) = claiming.await.map_err(|_stopping| ClientError::Stopped)??;
                 if !entered.succeeded {
                     // Another call's withdrawal or claim came first.
+                    has_lost_claim = true;
                     continue;
                 }
             }
@@ -87,20 +95,19 @@ pub(super) async fn take(
 async fn wait(mut waiter: Waiter, since: i64) -> Result<Option<pb::ResponseHeader>, ClientError> {
     let (context, place) = (&waiter.context, &waiter.place);
     wait_queue::wait_for_turn(context, &place.prefix, since).await?;
-    let (exists, header) = loop {
-        let read = kv::range(context, single(&place.key)).await?;
-        let Some(own) = first(&read.kvs)?.filter(|own| own.create_revision == since) else {
-            break (false, read.header);
-        };
-        // Another call may have claimed the key meanwhile, and could still withdraw it.
-        if own.mod_revision == waiter.written
-            || claim(context, place, own.mod_revision, None).await?.succeeded
-        {
-            break (true, read.header);
+    let read = kv::range(context, single(&place.key)).await?;
+    let exists = match first(&read.kvs)?.filter(|own| own.create_revision == since) {
+        // Another call has claimed the key meanwhile, and may still withdraw it. The key has its turn and
+        // keeps its value, so this claim harms no later call.
+        Some(own) if own.mod_revision != waiter.written => {
+            claim(context, place, created_at(&place.key, since), None)
+                .await?
+                .succeeded
         }
+        own => own.is_some(),
     };
     waiter.is_done = true;
-    exists.then_some(header).ok_or(ClientError::SessionExpired)
+    exists.then_some(read.header).ok_or(ClientError::SessionExpired)
 }
 
 fn first(pairs: &[Bytes]) -> Result<Option<KeyValue>, ClientError> {
@@ -117,13 +124,12 @@ fn must_wait(txn: &pb::TxnResponse, since: i64) -> Result<bool, ClientError> {
     Ok(first(pairs_read(txn, 1))?.is_some_and(|owner| owner.create_revision != since))
 }
 
-/// Writes the key again, with a new `value` or its own. That voids the withdrawals of all earlier calls. The
-/// transaction fails if the key was written after revision `written`, so that a late claim cannot displace a
-/// later call.
+/// Writes the key again if `condition` holds, with a new `value` or its own. That voids the withdrawals of
+/// all earlier calls.
 async fn claim(
     context: &ServiceContext,
     place: &Place,
-    written: i64,
+    condition: pb::Compare,
     value: Option<Bytes>,
 ) -> Result<pb::TxnResponse, ClientError> {
     let put = pb::PutRequest {
@@ -137,7 +143,7 @@ async fn claim(
         request: Some(pb::request_op::Request::RequestPut(put)),
     };
     let request = pb::TxnRequest {
-        compare: vec![written_at(place, written)],
+        compare: vec![condition],
         success: vec![put, read_owner(place)],
         failure: Vec::new(),
     };
