@@ -9,6 +9,7 @@ use kelson_proto::v3electionpb::CampaignRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 
 use crate::cluster::changes::LENIENT;
 use crate::cluster::members::Members;
@@ -29,8 +30,9 @@ struct Gate {
 
 impl Gate {
     async fn serve(self: Arc<Self>, listener: TcpListener, leader: String) {
+        let mut connections = JoinSet::new();
         while let Ok((peer, _)) = listener.accept().await {
-            tokio::spawn(self.clone().forward(peer, leader.clone()));
+            connections.spawn(self.clone().forward(peer, leader.clone()));
         }
     }
 
@@ -75,7 +77,8 @@ async fn a_late_claim_leaves_a_later_calls_value() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let gate = Arc::new(Gate::default());
-    tokio::spawn(
+    let mut proxy = JoinSet::new();
+    proxy.spawn(
         gate.clone()
             .serve(listener, cluster[0].peer_url.replace("http://", "")),
     );
