@@ -56,8 +56,9 @@ pub(super) async fn take(
                 || may_have_waited(context, place, own.mod_revision).await
             {
                 let (own_context, place) = (context.clone(), place.clone());
-                // A claim that commits late must not displace a later call. Only one of several simultaneous
-                // calls meets that condition, so the others drop it instead of taking a round each.
+                // The first claim requires an unchanged key, so that it cannot displace a later call if it
+                // commits late. Of several simultaneous calls, only one finds the key unchanged. Their second
+                // claims require only that the key exists, or N calls would need N rounds.
                 let condition = match has_lost_claim {
                     false => written_at(&place, own.mod_revision),
                     true => created_at(&place.key, since),
