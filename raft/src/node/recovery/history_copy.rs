@@ -76,11 +76,13 @@ fn copy(
         _ => Ok(()),
     };
     check_room(freed_bytes)?;
-    // A file that stays only takes room, which is checked again.
+    // Some file systems report freed space late, so the room is checked again only if a file stays.
     for path in outdated {
-        let _ = disk.remove(path);
+        if let Err(error) = disk.remove(path) {
+            tracing::warn!(%error, path = %path.display(), "cannot delete an old copy of the database");
+            check_room(0)?;
+        }
     }
-    check_room(0)?;
     let target = disk.open(partial, true)?;
     target.set_length(0)?;
     target.set_length(length)?;
