@@ -282,12 +282,22 @@ async fn a_restore_starts_above_the_revisions_of_all_timelines() {
         let line = format!("snapshot restore {moment} --data-dir c {flags}");
         kelson_launcher::outcome(archive.kelson().args(line.split_whitespace()))
     };
-    let refusal = restore("--new-revision 1000").unwrap_err();
+    let refusal = restore("--new-revision 1").unwrap_err();
     assert!(refusal.contains(&format!("above {written}")), "{refusal}");
+    restore(refusal.split_whitespace().last().unwrap()).unwrap();
+    fs::remove_dir_all(scratch.path().join("c")).unwrap();
     let report = restore("").unwrap();
     let revision = report
         .split("revision: ")
         .nth(1)
         .and_then(|rest| rest.split(',').next());
     assert!(revision.unwrap().parse::<i64>().unwrap() > written, "{report}");
+
+    fs::remove_dir_all(scratch.path().join("c")).unwrap();
+    let is_later = |path: &std::path::PathBuf| !path.to_string_lossy().contains(text(&timeline["timeline"]));
+    for segment in archive.files("/log/").into_iter().filter(is_later) {
+        fs::remove_file(segment).unwrap();
+    }
+    let refusal = restore("--new-revision 1000").unwrap_err();
+    assert!(refusal.contains("the highest in the archive"), "{refusal}");
 }

@@ -13,6 +13,7 @@ use crate::common::output::{CommandError, say};
 use crate::common::progress;
 use kelson_member::archive::catalog::{Catalog, Listing};
 use kelson_member::archive::client::{TOOL_PATIENCE, User};
+use kelson_member::archive::name::Content;
 use kelson_member::archive::object_bucket::ObjectBucket;
 use kelson_member::archive::reader::{Reader, Restored};
 use kelson_member::archive::route::{Rival, Route, Target, selects};
@@ -117,8 +118,12 @@ impl Source {
     /// Returns the highest revision that clients may have seen. It can be in any timeline, such as that of an
     /// earlier restore.
     pub(super) fn highest_revision(&self) -> u64 {
-        let links = self.catalog.timelines.iter().flat_map(|listing| &listing.links);
-        links.map(|link| link.span.to.revision).max().unwrap_or(0)
+        let files = self.catalog.timelines.iter().flat_map(Listing::files);
+        let revisions = files.map(|file| match file.content {
+            Content::Base(base) => base.at.revision,
+            Content::Segment(span) | Content::Tail(span) => span.to.revision,
+        });
+        revisions.max().unwrap_or(0)
     }
 
     /// Returns the state of the keys that `filter` selects at `target`.

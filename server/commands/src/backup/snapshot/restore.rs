@@ -9,7 +9,7 @@ use kelson_storage::revision::LONG_REVISION;
 use super::input::{self, Input};
 use super::replaced::{Replaced, refuse_encrypted};
 use super::rescue::ALLOW_STALE;
-use super::revision::{RevisionFlags, higher_revision_hint};
+use super::revision::RevisionFlags;
 use crate::backup::archive::source;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
@@ -137,20 +137,14 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         .as_ref()
         .map_or(0, |member| member.revision)
         .max(archived_revision);
+    if let Some(flags) = revision_flags.filter(|_| is_archive) {
+        flags.check_above_archive(&snapshot, archived_revision, old_revision)?;
+    }
     let revision_plan = revision_flags
         .map(|flags| flags.resolve(&snapshot, &cluster, old_revision))
         .transpose()?;
     let rewrite = revision_plan.map(|plan| plan.rewrite);
     let added_revisions = rewrite.map_or(0, |rewrite| rewrite.bump);
-    if is_archive
-        && added_revisions > 0
-        && snapshot.newest()?.0.saturating_add(added_revisions) <= archived_revision
-    {
-        return Err(CommandError::Failed(format!(
-            "the new revision must be above {archived_revision}, the highest in the archive, or clients may keep stale caches{}",
-            higher_revision_hint(archived_revision)
-        )));
-    }
     if let Some(old_member) = old_member {
         let (snapshot_revision, _) = snapshot.newest()?;
         let new_revision = snapshot_revision.saturating_add(added_revisions);

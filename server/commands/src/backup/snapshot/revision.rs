@@ -67,6 +67,29 @@ impl RevisionFlags {
         Ok(Some(Self { target, to_revision }))
     }
 
+    /// Fails if the flags name a revision that is not above `archived`, the highest in the archive that
+    /// `source` is from. The advice is also above `old_revision`.
+    pub(crate) fn check_above_archive(
+        self,
+        source: &Database,
+        archived: u64,
+        old_revision: u64,
+    ) -> Result<(), CommandError> {
+        let revision = match self.target {
+            Target::Absolute(revision) => revision,
+            Target::Relative(bump) => source.newest()?.0.saturating_add(bump),
+            Target::ByClock => return Ok(()),
+        };
+        if revision > archived {
+            return Ok(());
+        }
+        let safe = recovery_revision(unix_microseconds(), old_revision);
+        Err(CommandError::Failed(format!(
+            "the new revision must be above {archived}, the highest in the archive, or clients may keep stale caches; \
+             pass --new-revision={safe}"
+        )))
+    }
+
     /// Returns the change to `source` for a member of `cluster`. `old_revision` is the revision of the data
     /// that the restore replaces.
     pub(crate) fn resolve(
