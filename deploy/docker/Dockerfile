@@ -1,4 +1,4 @@
-# docker build -f deploy/docker/Dockerfile --build-arg KELSON_COMMIT=$(git rev-parse HEAD) -t kelson:3.7.1-kelson.0.11.0 .
+# docker build -f deploy/docker/Dockerfile --build-arg KELSON_COMMIT=$(git rev-parse HEAD) -t kelson:3.7.1-kelson.0.12.0 .
 #
 # A replacement for etcd's image; see docs/install.md. `cargo xtask dist` builds the same layout without Docker.
 

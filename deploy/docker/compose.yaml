@@ -6,7 +6,7 @@
 name: kelson
 
 x-member: &member
-  image: kelson:3.7.1-kelson.0.11.0
+  image: kelson:3.7.1-kelson.0.12.0
   pull_policy: never
   user: "65532:65532"
   restart: unless-stopped

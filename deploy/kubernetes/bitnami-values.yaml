@@ -8,7 +8,7 @@ image:
   # Set this to the registry that you have pushed the image to.
   registry: ""
   repository: kelson
-  tag: 3.7.1-kelson.0.11.0
+  tag: 3.7.1-kelson.0.12.0
   # A digest of etcd's image would override the tag.
   digest: ""
 global:

@@ -185,7 +185,7 @@ spec:
                 labelSelector: {"matchLabels":{"app.kubernetes.io/component":"member","app.kubernetes.io/instance":"kelson","app.kubernetes.io/name":"kelson","statefulset":"kelson"}}
       containers:
         - name: kelson
-          image: "kelson:3.7.1-kelson.0.11.0"
+          image: "kelson:3.7.1-kelson.0.12.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -14,7 +14,7 @@ metadata:
 spec:
   containers:
     - name: etcd
-      image: kelson:3.7.1-kelson.0.11.0
+      image: kelson:3.7.1-kelson.0.12.0
       command:
         - etcd
         - --advertise-client-urls=https://NODE-IP:2379

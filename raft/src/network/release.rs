@@ -8,7 +8,7 @@ use kelson_proto::peer;
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// The oldest release that a peer may run.
-pub const PREVIOUS_RELEASE: &str = "0.10.0";
+pub const PREVIOUS_RELEASE: &str = "0.11.0";
 
 /// Words that only the refusal of an older peer has.
 pub const REFUSAL_WORDS: &str = "a cluster may mix only adjacent releases";
